@@ -9,8 +9,8 @@ use tidemill_tests::{Api, Reaction, http::Answer};
 use tidemill_types::ExecutionId;
 
 use super::{
-    Client, Duration, Grant, Guarded, ListStepsRequest, Result, Spec, User, ensure, http, until,
-    within,
+    Client, Duration, Grant, Guarded, ListStepsRequest, Result, Spec, User, ensure, http, tenants,
+    until, within,
 };
 
 const FLOW: &str = r#"
@@ -265,5 +265,43 @@ async fn addresses_take_their_answers_after_the_leader_is_killed() -> Result<()>
     for node in &guarded.cluster.nodes {
         ensure!(!node.log_text().contains("tmq_"), "a log has an address");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn suggested_answer_fails_after_a_redrive_has_replaced_the_data() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let carl = guarded.user("carl", "tenant-admin").await?;
+    // The step dies of any answer while its amount is a text.
+    let flow = r#"
+name: pay
+graph:
+  nodes:
+    - {id: approve, componentId: wait, function: message, waitFor: {output: "{% amount * 2 %}"}}
+  edges: []
+"#;
+    guarded.admin.apply_and_start(flow).await?;
+    let started = guarded.admin.start("pay", &json!({"amount": "x"})).await?;
+    let id = started.execution_id;
+    let run = async |line: String| {
+        let args: Vec<_> = line.split(' ').collect();
+        tenants::run(&guarded, &carl, &args).await
+    };
+    let suggested = async |line: String| {
+        waiting_step(&guarded.admin, &id, 0).await?;
+        let shown = run(line).await?.map_err(anyhow::Error::msg)?;
+        let (_, command) = shown.rsplit_once("tidemill ").context("a command")?;
+        anyhow::Ok(command.replace("JSON", "true"))
+    };
+    let old = suggested(format!("execution get {id}")).await?;
+    run(old.clone()).await?.map_err(anyhow::Error::msg)?;
+    let redrive = format!(r#"execution redrive {id} --step 0 --data {{"amount":5}}"#);
+    run(redrive).await?.map_err(anyhow::Error::msg)?;
+
+    let new = suggested(format!("execution steps {id} --messages")).await?;
+    let late = run(old).await?.err().context("the old key has answered")?;
+    ensure!(late.contains("replaced the data"), "{late}");
+    let said = run(new).await?.map_err(anyhow::Error::msg)?;
+    ensure!(said.contains("answered by user:carl"), "{said}");
     Ok(())
 }

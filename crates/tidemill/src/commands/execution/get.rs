@@ -6,7 +6,7 @@ use tidemill_sdk::{
     api::{GetExecutionRequest, ListStepsRequest, Step, StepState},
 };
 
-use super::describe;
+use super::{answer, describe};
 use crate::{context::Context, failure::Failure, table::printable, views};
 
 /// Maximum number of waiting steps to show. `execution steps` lists all of them.
@@ -37,6 +37,9 @@ impl Get {
                 text += &format!("\n\nstep {} {remark}", step.number);
                 if let Some(wait) = step.wait.as_ref().filter(|wait| !wait.url.is_empty()) {
                     text += &format!("\n  {}", printable(&wait.url));
+                }
+                if let Some(command) = answer::command(&run.id, step) {
+                    text += &format!("\n  {command}");
                 }
             }
         }

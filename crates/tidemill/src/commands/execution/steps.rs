@@ -7,6 +7,7 @@ use tidemill_sdk::{
     api::{ListStepsRequest, PageRequest, Step, StepState},
 };
 
+use super::answer;
 use crate::{
     context::Context,
     failure::Failure,
@@ -72,8 +73,13 @@ impl Steps {
         }
         output.table(&table(&steps))?;
         if self.messages {
-            for line in steps.iter().flat_map(details) {
-                output.json_text(line)?;
+            for step in &steps {
+                for line in details(step) {
+                    output.json_text(line)?;
+                }
+                if let Some(command) = answer::command(&self.execution, step) {
+                    output.line(format!("\nstep {} takes an answer: {command}", step.number))?;
+                }
             }
         }
         Ok(())
