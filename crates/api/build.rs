@@ -14,7 +14,7 @@ use prost_reflect::{
 };
 
 /// The messages with debug output in `src/secret.rs`.
-const WITH_OWN_DEBUG: [&str; 17] = [
+const WITH_OWN_DEBUG: [&str; 18] = [
     "tidemill.v1.AgentAnswer",
     "tidemill.v1.AgentCredentials",
     "tidemill.v1.AgentHeader",
@@ -30,6 +30,7 @@ const WITH_OWN_DEBUG: [&str; 17] = [
     "tidemill.v1.CreateAdminResponse",
     "tidemill.v1.StartLoginResponse",
     "tidemill.v1.PollLoginRequest",
+    "tidemill.v1.Task",
     "tidemill.v1.TaskCredentials",
     "tidemill.v1.TaskSettings",
 ];

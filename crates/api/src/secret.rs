@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::v1::{
     CreateAdminResponse, CreateTokenResponse, PollLoginRequest, SetPasswordRequest,
-    StartLoginResponse, TaskCredentials, TaskSettings, Token, User, token::Owner,
+    StartLoginResponse, Task, TaskCredentials, TaskSettings, Token, User, token::Owner,
 };
 
 /// Prints only the names of these messages.
@@ -148,6 +148,64 @@ impl fmt::Debug for StartLoginResponse {
     }
 }
 
+impl fmt::Debug for Task {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            id,
+            component,
+            function,
+            flow_id,
+            flow_version,
+            node,
+            input,
+            input_nodes,
+            fields,
+            node_settings,
+            node_state,
+            attempt,
+            idempotency_key,
+            lease_deadline,
+            lease_ms,
+            trace,
+            targets,
+            rebounds,
+            may_have_run,
+            credentials,
+            settings,
+            account,
+            environment,
+            callback_url: _,
+            checkpoints,
+        } = self;
+        f.debug_struct("Task")
+            .field("id", id)
+            .field("component", component)
+            .field("function", function)
+            .field("flow_id", flow_id)
+            .field("flow_version", flow_version)
+            .field("node", node)
+            .field("input", input)
+            .field("input_nodes", input_nodes)
+            .field("fields", fields)
+            .field("node_settings", node_settings)
+            .field("node_state", node_state)
+            .field("attempt", attempt)
+            .field("idempotency_key", idempotency_key)
+            .field("lease_deadline", lease_deadline)
+            .field("lease_ms", lease_ms)
+            .field("trace", trace)
+            .field("targets", targets)
+            .field("rebounds", rebounds)
+            .field("may_have_run", may_have_run)
+            .field("credentials", credentials)
+            .field("settings", settings)
+            .field("account", account)
+            .field("environment", environment)
+            .field("checkpoints", checkpoints)
+            .finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for TaskCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -240,8 +298,12 @@ mod tests {
             secret: Some("tdms_secret".into()),
             ..CodeSetting::default()
         };
+        let task = Task {
+            callback_url: "https://a/answer/tdms_secret".into(),
+            ..Task::default()
+        };
         let shown = format!(
-            "{answer:?} {admin:?} {user:?} {password:?} {login:?} {poll:?} {credentials:?} {settings:?} {setting:?}"
+            "{answer:?} {admin:?} {user:?} {password:?} {login:?} {poll:?} {credentials:?} {settings:?} {setting:?} {task:?}"
         );
         assert!(shown.contains("1234"), "{shown}");
         for secret in ["\\xfe", "254", "tdms", "horse"] {
