@@ -266,6 +266,30 @@ async fn administrator_of_accounts_finds_a_private_flow_and_takes_it_over() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_of_the_last_owner_names_the_private_flow() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.private_flow().await?;
+    let carl = guarded.user("carl", "tenant-admin").await?;
+    for name in ["bob", "eve"] {
+        guarded.user(name, "developer").await?;
+    }
+    let change = ChangeFlowOwnersRequest {
+        flow: "marker-flow".into(),
+        add: vec![owner("user", "bob"), owner("user", "eve")],
+        remove: vec![owner("user", "ada")],
+        ..ChangeFlowOwnersRequest::default()
+    };
+    guarded.admin.send(change).await?;
+    for (name, is_last) in [("bob", false), ("eve", true)] {
+        let args = ["delete", "user", name, "--output", "json"];
+        let said = run(&guarded, &carl, &args).await?;
+        let said = said.map_err(anyhow::Error::msg)?;
+        ensure!(said.contains("marker-flow") == is_last, "{said}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_change_does_not_show_the_owners_to_a_former_owner() -> Result<()> {
     let guarded = Guarded::start().await?;
     guarded.private_flow().await?;

@@ -3,9 +3,10 @@
 use clap::Args;
 use serde_json::json;
 use tidemill_sdk::{
-    ErrorKind,
-    api::{DeleteFlowRequest, DeleteResourceRequest},
+    Client, ErrorKind, Pages,
+    api::{DeleteFlowRequest, DeleteResourceRequest, ListFlowsRequest},
 };
+use tidemill_types::{scope::account_name, text::shell_word};
 
 use super::{FLOW, kind};
 use crate::{
@@ -65,9 +66,49 @@ impl Delete {
             client.send(request).await?.changed
         };
         let result = if deleted { "deleted" } else { "did not exist" };
-        context.output.answer(
-            json!({ "kind": kind, "name": name, "deleted": deleted }),
-            format!("{}: {result}", printable(&name)),
-        )
+        let mut value = json!({ "kind": kind, "name": name, "deleted": deleted });
+        let mut notes = Vec::new();
+        if deleted && account_name(&kind, &name).is_some() {
+            // The account is gone, so a failure of this search must not fail the command.
+            match flows_without_owner(&client).await {
+                Ok(flows) => {
+                    notes.extend(flows.iter().map(|flow| {
+                        format!(
+                            "Warning: a private flow has no owner, so other flows cannot call it. Take it over: tidemill flow \
+                             owners {} --add user:NAME",
+                            shell_word(flow)
+                        )
+                    }));
+                    value["flows_without_owner"] = flows.into();
+                }
+                Err(failure) => notes.push(format!(
+                    "Private flows may have lost their last owner. `tidemill flow list --hidden` shows them, but has failed: {}",
+                    failure.message()
+                )),
+            }
+        }
+        let text = format!("{}: {result}", printable(&name));
+        context.output.answer(value, text)?;
+        for note in notes {
+            context.output.note(printable(&note));
+        }
+        Ok(())
     }
+}
+
+/// Returns the names of the private flows whose owners are all deleted.
+async fn flows_without_owner(client: &Client) -> Result<Vec<String>, Failure> {
+    let mut names = Pages::new(0);
+    while let Some(page) = names.next_page() {
+        let request = ListFlowsRequest {
+            page: Some(page),
+            hidden: true,
+            ..ListFlowsRequest::default()
+        };
+        let mut answer = client.send(request).await?;
+        answer.flows.retain(|flow| flow.owners.is_empty());
+        let found = answer.flows.into_iter().map(|flow| flow.name);
+        names.add(found.collect(), answer.next_token);
+    }
+    Ok(names.entries)
 }
