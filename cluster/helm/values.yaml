@@ -6,6 +6,9 @@ image:
   # Default: the version of the chart.
   tag: ""
 
+# Secrets with the credentials for your registry, such as [{name: registry}].
+imagePullSecrets: []
+
 # Name of the cluster. You cannot change it later. Default: the name of the release.
 clusterName: ""
 
@@ -58,6 +61,12 @@ resources:
 
 # Runs each node on a machine of its own. Without this, one lost machine can stop the cluster.
 separateMachines: true
+
+# Labels that the machines must have, such as {disk: nvme}.
+nodeSelector: {}
+
+# Taints of machines that the pods accept, such as [{key: dedicated, value: tidemill, effect: NoSchedule}].
+tolerations: []
 
 # Allows only the nodes to reach each other's peer port. Needs a network plugin with support for network policies.
 networkPolicy: false

@@ -181,6 +181,9 @@ fn helm_chart_uses_its_settings_and_rejects_unknown_ones() -> Result<()> {
         "--set=nodeIds={1,4,3}",
         "--set=networkPolicy=true",
         "--set=terminationGracePeriodSeconds=80",
+        "--set=imagePullSecrets[0].name=registry",
+        "--set=nodeSelector.disk=nvme",
+        "--set=tolerations[0].key=dedicated",
         "--set=hosts={flows.example.com}",
         "--set-string=config=[limits]\nretention = \"2d\"",
     ];
@@ -188,6 +191,9 @@ fn helm_chart_uses_its_settings_and_rejects_unknown_ones() -> Result<()> {
     find(&objects, "NetworkPolicy")?;
     let pod = &find(&objects, "StatefulSet")?["spec"]["template"]["spec"];
     ensure!(pod["terminationGracePeriodSeconds"] == 80);
+    ensure!(pod["imagePullSecrets"][0]["name"] == "registry", "{pod}");
+    ensure!(pod["nodeSelector"]["disk"] == "nvme", "{pod}");
+    ensure!(pod["tolerations"][0]["key"] == "dedicated", "{pod}");
     let configurations = configurations(&objects)?;
     let ids: Vec<_> = configurations.iter().map(|c| c.node_id.0).collect();
     ensure!(ids == [1, 4, 3], "{ids:?}");
