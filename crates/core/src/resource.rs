@@ -54,7 +54,7 @@ pub(crate) use self::{
     grant::has_lost_access,
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
-    settings::SET_AGAIN,
+    settings::{SET_AGAIN, check_given_secrets},
     token::{Origin as TokenOrigin, limit_of_login, micros, origin as token_origin},
 };
 use crate::{DecideError, Rejection};

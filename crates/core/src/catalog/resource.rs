@@ -316,6 +316,10 @@ fn check_apply(
         Some((spec, id)) => {
             check_environment(scope, resources, spec, &id.name)?;
             let stored = stored_for(scope, resources, &id)?;
+            // Only after `stored_for`, because a rejection would reveal a private flow.
+            if let (Spec::Code(code), Some(_)) = (spec, &stored) {
+                resource::check_given_secrets(scope, resources, &id.name, code)?;
+            }
             let names_default = matches!(environment::split(&id.name), Some((_, "")));
             if stored.is_none() && names_default && resource::declared(spec).in_environment {
                 let reason =

@@ -9,9 +9,12 @@ use prost::Message as _;
 use serde_json::Value;
 use tidemill_api::v1::{CodeSetting, CodeSettings};
 use tidemill_flow::{child, code};
-use tidemill_types::limits::{CODE_SETTINGS_BYTES_MAX, CODE_SETTINGS_MAX, RESOURCE_NAME_CHARS_MAX};
+use tidemill_types::{
+    Scope,
+    limits::{CODE_SETTINGS_BYTES_MAX, CODE_SETTINGS_MAX, RESOURCE_NAME_CHARS_MAX},
+};
 
-use super::{Change, Problems, Resource};
+use super::{Change, Problems, Resource, Resources};
 use crate::{
     DecideError, Rejection,
     catalog::FlowIn,
@@ -79,16 +82,11 @@ impl Resource for CodeSettings {
         if change.after.is_some_and(|after| after.archived) {
             check_archiving(change, &found)?;
         }
-        let status = change.resources.deployment(found.deployment_id())?.status;
         // The code may send its secrets to an address that is another setting.
         let [before, after] = [change.before, change.after]
             .map(|code| code.map(|code| &code.settings).filter(|it| !it.is_empty()));
         if before != after {
-            check_running(
-                change.scope,
-                (&found.environment, status),
-                "change the settings of an active flow",
-            )?;
+            check_may_change(change.scope, change.resources, &found)?;
         }
         let mut problems = Problems::default();
         let settings = change.after.map(|after| after.settings.iter());
@@ -104,6 +102,34 @@ impl Resource for CodeSettings {
             Err(Rejection::InvalidDocument(problems.0).into())
         }
     }
+}
+
+/// Rejects settings that contain a secret, unless the caller may change the settings of this flow. Call it before they are
+/// compared with the stored ones: the answer that nothing has changed would confirm a guess of the secret.
+pub(crate) fn check_given_secrets(
+    scope: &Scope,
+    resources: Resources<'_>,
+    name: &str,
+    code: &CodeSettings,
+) -> Result<(), DecideError> {
+    let is_given = |setting: &CodeSetting| setting.secret.as_ref().is_some_and(|it| !it.is_empty());
+    if code.settings.values().any(is_given)
+        && let Some(found) = resources.flow(name)?
+    {
+        check_may_change(scope, resources, &found)?;
+    }
+    Ok(())
+}
+
+/// Checks that the caller may change the settings of a flow in its environment. `flows.write` counts in all of them.
+fn check_may_change(
+    scope: &Scope,
+    resources: Resources<'_>,
+    found: &FlowIn,
+) -> Result<(), DecideError> {
+    let status = resources.deployment(found.deployment_id())?.status;
+    let what = "change the settings of an active flow";
+    Ok(check_running(scope, (&found.environment, status), what)?)
 }
 
 /// Checks that a flow can be archived, which concerns all environments.

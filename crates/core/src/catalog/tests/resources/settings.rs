@@ -108,6 +108,31 @@ fn secret_stays_when_left_out_and_goes_with_its_setting() {
 }
 
 #[test]
+fn caller_who_may_not_change_settings_cannot_test_guesses_of_a_secret() {
+    let mut bench = Bench::new();
+    bench.apply(DOCUMENT);
+    bench.publish().expect("published");
+    add_seal(&mut bench, 1);
+    let (right, wrong) = ("sealed:1:aaaa", "sealed:1:bbbb");
+    bench.store("orders", with_secret(right)).expect("created");
+    bench.start(1).expect("started");
+    let editor = caller(&["flows.write"]);
+    let staging = [("staging".to_owned(), Permissions::ALL)];
+    let in_staging = Scope {
+        environments: Some(std::sync::Arc::new(staging.into())),
+        ..editor.clone()
+    };
+    for scope in [editor, in_staging] {
+        let mut send = |code: CodeSettings| bench.send(scope.clone(), request("orders", code));
+        let rejected = send(with_secret(wrong));
+        assert!(rejected.is_err());
+        assert_eq!(send(with_secret(right)), rejected);
+        // A file that leaves the secret out guesses nothing.
+        assert!(!send(settings(&[("crm", "")])).expect("same").changed);
+    }
+}
+
+#[test]
 fn rotation_of_the_keys_changes_no_setting() {
     let mut bench = Bench::new();
     bench.apply(DOCUMENT);
