@@ -26,7 +26,10 @@ test('calls of a loop get their answers in the console', async ({ page, server }
   await expect.poll(asking).toBe(2)
   const answer = async (amount: string) => {
     await page.getByLabel('amount').fill(amount)
+    await expect(page.getByRole('region', { name: 'Answer' })).toContainText('Address')
+    const sent = page.waitForRequest((request) => Boolean(request.postDataBuffer()?.includes('"amount"')))
     await page.getByRole('button', { name: 'Send the answer' }).click()
+    expect((await sent).postDataBuffer()?.includes('tmq_'), 'the answer has the key of the step').toBe(true)
     await expect(page.getByRole('region', { name: 'Answer' })).toContainText('Answered by')
   }
 

@@ -43,7 +43,9 @@
   const isWrong = $derived(hasForm ? filled.wrong.size > 0 : !readJson(free))
 
   const send = action((requestId, json: string) => {
-    return executions.answerStep({ executionId, step, data: new TextEncoder().encode(json), requestId })
+    // The address came with the data that the page shows. It changes if a redrive replaces that data.
+    const key = whole?.url.split('/').at(-1)
+    return executions.answerStep({ executionId, step, key, data: new TextEncoder().encode(json), requestId })
   })
   async function submit(event: SubmitEvent) {
     event.preventDefault()
