@@ -470,12 +470,11 @@ impl Entry {
             return excess(format!("{WROTE} {written_mib} MiB to the disk"));
         }
         if !is_idle && let Some(place) = &self.place {
-            // As the disk fills up, the runs that have written the most end first.
-            let room = place.room();
-            if room == 0 && shown.iter().any(|(id, _)| has_hidden_files(*id, place)) {
+            if place.is_full() && shown.iter().any(|(id, _)| has_hidden_files(*id, place)) {
                 return excess("kept files of unknown size, while the disk is nearly full".into());
             }
-            let room = room.max(PYTHON_WRITTEN_BYTES_MIN);
+            // As the disk fills up, the runs that have written the most end first.
+            let room = place.room().max(PYTHON_WRITTEN_BYTES_MIN);
             if on_disk > room {
                 let room_mib = room / MIB;
                 return excess(format!(

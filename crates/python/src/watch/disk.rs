@@ -33,7 +33,7 @@ use tidemill_types::limits::{
     PYTHON_FOLDER_FILES_MAX, PYTHON_FREE_BYTES_MIN, PYTHON_WORKFLOW_WRITTEN_BYTES_MAX,
 };
 
-use self::share::Free;
+use self::share::{Free, Space};
 use super::{CHANGED, machine::written, present, wait};
 use crate::remove::{each, open, remove_at};
 
@@ -87,6 +87,11 @@ impl Place {
     /// Returns how many bytes can still be written here.
     pub(super) fn room(&self) -> u64 {
         free(self.on_disk(), self.keep_free)
+    }
+
+    /// Returns whether others need all bytes or all files that are left here.
+    pub(super) fn is_full(&self) -> bool {
+        Space::of(self.on_disk(), self.keep_free).is_full()
     }
 
     /// Returns a folder on the same disk. The folder of a fork may not exist yet.

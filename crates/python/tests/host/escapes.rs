@@ -423,15 +423,38 @@ async fn mounted_installation_cannot_use_up_the_files_of_the_disk() {
     next.expect("installed");
 }
 
-/// Ten pushes at once had used them up before the host had counted them, and the node ended.
-#[tokio::test]
-async fn mounted_code_cannot_take_the_last_files_of_the_disk() {
+/// Runs a file on a disk with many free bytes, and with room for 1,000 files.
+async fn run_with_few_files(source: &str) -> Report {
     let workshop = Workshop::confined();
     let hosts = workshop.environment.folder.with_file_name("hosts");
     fs::create_dir_all(&hosts).expect("a folder");
     let mut mount = Command::new("mount");
     mount.args(["-t", "tmpfs", "-o", "size=8g,nr_inodes=1000", "tmpfs"]);
     assert!(mount.arg(&hosts).status().expect("it runs").success());
+    let report = workshop.run(&code(source), Value::Null).await;
+    let unmounted = Command::new("umount").arg("-l").arg(&hosts).status();
+    assert!(unmounted.expect("it runs").success());
+    report
+}
+
+#[tokio::test]
+async fn mounted_run_that_hides_files_ends_when_the_disk_has_few_left() {
+    let source = r"
+import ctypes, os, tempfile, time
+def workflow(settings):
+    while os.statvfs('.').f_ffree > 90:
+        with tempfile.TemporaryFile(dir='.') as file:
+            ctypes.CDLL(None).mmap(None, 4096, 1, 2, file.fileno(), ctypes.c_long(0))
+    time.sleep(1000)";
+    let report = run_with_few_files(source).await;
+    let (code, message) = failure(&report);
+    assert_eq!(code, "PYTHON_LIMIT", "{message}");
+    assert!(message.contains("files of unknown size"), "{message}");
+}
+
+/// Ten pushes at once had used them up before the host had counted them, and the node ended.
+#[tokio::test]
+async fn mounted_code_cannot_take_the_last_files_of_the_disk() {
     let source = r"
 import ctypes, errno, itertools, os, socket, tempfile
 def whiteout(name):
@@ -449,9 +472,7 @@ def workflow(settings):
         except OSError as error:
             errors.append(errno.errorcode[error.errno])
     return [os.statvfs('.').f_ffree, ' '.join(errors)]";
-    let report = workshop.run(&code(source), Value::Null).await;
-    let unmounted = Command::new("umount").arg("-l").arg(&hosts).status();
-    assert!(unmounted.expect("it runs").success());
+    let report = run_with_few_files(source).await;
     let errors = "ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC EPERM EACCES";
     assert_eq!(data(&report), json!([50, errors]));
 }

@@ -127,7 +127,7 @@ fn held_by(index: usize, machine: &Machine) -> Sum {
 }
 
 /// The free bytes and files of a disk.
-struct Space {
+pub(super) struct Space {
     bytes: u64,
     keep_free: u64,
     files: u64,
@@ -136,7 +136,7 @@ struct Space {
 }
 
 impl Space {
-    fn of(folder: &Path, keep_free: u64) -> Self {
+    pub(super) fn of(folder: &Path, keep_free: u64) -> Self {
         let disk = Disk::of(folder);
         Self {
             bytes: available(folder),
@@ -144,6 +144,11 @@ impl Space {
             files: disk.free().unwrap_or(u64::MAX),
             reserved: disk.reserved(),
         }
+    }
+
+    /// Returns whether others need all bytes or all files that are left. Code may keep no files of unknown size then.
+    pub(super) const fn is_full(&self) -> bool {
+        self.bytes <= self.bytes_of_others() || self.files <= self.reserved
     }
 
     fn is_far_below(&self, earlier: &Self) -> bool {
@@ -187,7 +192,7 @@ impl Space {
                 .filter(|&position| hides(position))
                 .collect()
         };
-        if self.bytes <= self.bytes_of_others() || self.files <= self.reserved {
+        if self.is_full() {
             // The estimates may be too small: the kernel forgets the writes of a child whose parent ignores `SIGCHLD`, and
             // empty files need none.
             return hiding();
