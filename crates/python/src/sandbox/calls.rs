@@ -392,7 +392,9 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
         let unchecked = has(flags, (libc::O_WRONLY | libc::O_RDWR).cast_unsigned())?;
         forbid(call, SeccompRule::new(vec![unchecked])?);
     }
-    for &(call, mode) in MAKE.iter().chain(MAKE_FOLDER) {
+    // The kernel ignores these bits for a new folder. `cp -r` passes them if the original has inherited one, as under
+    // `fsGroup` of Kubernetes.
+    for &(call, mode) in MAKE {
         for bit in SET_ID {
             forbid(call, SeccompRule::new(vec![has(mode, bit)?])?);
         }

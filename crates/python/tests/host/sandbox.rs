@@ -39,7 +39,6 @@ def workflow(_request, settings):
             lambda: os.open(".", os.O_TMPFILE | os.O_RDWR, 0o755 | bits),
             lambda: os.mkfifo("pipe", 0o755 | bits),
             lambda: os.mknod("node", 0o100755 | bits),
-            lambda: os.mkdir("folder", 0o755 | bits),
         ):
             try:
                 create()
@@ -53,8 +52,27 @@ def workflow(_request, settings):
         .as_array_mut()
         .expect("names")
         .sort_by_key(Value::to_string);
-    let expected = json!([10, "0o100644", "0o100755", ["script", "sh"]]);
+    let expected = json!([8, "0o100644", "0o100755", ["script", "sh"]]);
     assert_eq!(result, expected);
+}
+
+/// All folders of packages have this bit under `fsGroup` of Kubernetes.
+#[tokio::test(flavor = "multi_thread")]
+async fn code_copies_a_folder_with_the_setgid_bit_but_cannot_set_such_bits() {
+    let workshop = Workshop::confined();
+    let original = workshop.environment.folder.join("templates");
+    fs::create_dir(&original).expect("a folder");
+    fs::set_permissions(&original, Permissions::from_mode(0o2755)).expect("changed");
+    let file = r#"
+import os, subprocess
+
+def workflow(request, settings):
+    subprocess.run(["cp", "-r", request["original"], "copy"], check=True)
+    os.mkdir("folder", 0o6755)
+    return [os.stat(name).st_mode & 0o6000 for name in ("copy", "folder")]
+"#;
+    let bits = result(&workshop, file, json!({"original": original})).await;
+    assert_eq!(bits, json!([0, 0]));
 }
 
 /// An attacker had taken the port of a killed node, and got the tokens of its workers.
