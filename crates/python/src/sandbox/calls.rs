@@ -189,7 +189,12 @@ type Rules = BTreeMap<c_long, Vec<SeccompRule>>;
 /// The reason why the kernel does not do this.
 pub(super) fn restrict(and_signals: bool) -> Result<(), String> {
     let mut allowed = all(allowed::EVERYWHERE);
-    for calls in [allowed::HERE, allowed::WITHOUT_EFFECT, allowed::UNSUPPORTED] {
+    for calls in [
+        allowed::HERE,
+        allowed::WITHOUT_EFFECT,
+        allowed::UNSUPPORTED,
+        allowed::LOCKING_PIPES,
+    ] {
         allowed.extend(all(calls));
     }
     let fails = |error: i32| SeccompAction::Errno(error.unsigned_abs());
@@ -197,6 +202,7 @@ pub(super) fn restrict(and_signals: bool) -> Result<(), String> {
         let allow = || SeccompAction::Allow;
         answer(without_effect()?, fails(0), allow())?;
         answer(all(allowed::UNSUPPORTED), fails(libc::EOPNOTSUPP), allow())?;
+        answer(all(allowed::LOCKING_PIPES), fails(libc::EINVAL), allow())?;
         answer(forbidden(and_signals)?, fails(libc::EPERM), allow())?;
         // The last one, because it also forbids to install filters. It allows the calls that the others answer, because the
         // kernel returns the error of the newest filter.

@@ -119,6 +119,29 @@ def workflow(numbers, settings):
     assert_eq!(result, json!(["ENOSYS", "EPERM", "EPERM", "EPERM"]));
 }
 
+/// With an empty socket, both calls would keep the lock of the pipe, and the thread of the host that reads it would hang.
+#[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_lock_the_pipe_for_its_output() {
+    let file = r#"
+import ctypes, errno, socket
+
+def workflow(_request, settings):
+    libc = ctypes.CDLL(None, use_errno=True)
+    def error(result):
+        return result == -1 and errno.errorcode[ctypes.get_errno()]
+    ours, theirs = socket.socketpair()
+    with open("file", "wb+", buffering=0) as file:
+        file.write(b"text")
+        file.seek(0)
+        theirs.sendfile(file)
+    source, size = ours.fileno(), ctypes.c_size_t(1)
+    errors = [error(libc.splice(source, None, 1, None, size, 0)), error(libc.sendfile(1, source, None, size))]
+    return [*errors, ours.recv(4).decode()]
+"#;
+    let result = result(&Workshop::confined(), file, Value::Null).await;
+    assert_eq!(result, json!(["EINVAL", "EINVAL", "text"]));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn code_cannot_narrow_the_range_of_its_ports() {
     let file = r#"

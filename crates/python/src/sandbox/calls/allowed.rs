@@ -25,8 +25,6 @@ pub(super) const EVERYWHERE: &[c_long] = &[
     libc::SYS_fadvise64,
     libc::SYS_readahead,
     libc::SYS_copy_file_range,
-    libc::SYS_sendfile,
-    libc::SYS_splice,
     libc::SYS_tee,
     libc::SYS_fsync,
     libc::SYS_fdatasync,
@@ -271,6 +269,10 @@ pub(super) const WITHOUT_EFFECT: &[c_long] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_futimesat,
 ];
+
+/// These lock a pipe while they wait for a socket. A thread of the host that reads or closes this pipe would wait too, without
+/// any time limit. So they fail with `EINVAL`, the only error after which all usual programs read and write instead.
+pub(super) const LOCKING_PIPES: &[c_long] = &[libc::SYS_sendfile, libc::SYS_splice];
 
 /// These fail as on a file system that cannot do it.
 pub(super) const UNSUPPORTED: &[c_long] = &[
