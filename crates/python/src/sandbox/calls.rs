@@ -272,12 +272,13 @@ fn without_effect() -> Result<Rules, BackendError> {
         )
     };
     // The memory of a run does not include the buffers of its sockets, so they keep their small default size.
-    let buffers = [libc::SO_SNDBUF, libc::SO_RCVBUF]
+    // With SO_LINGER, the last process that closes a socket waits. Code could make the host that process by sending it the socket.
+    let options = [libc::SO_SNDBUF, libc::SO_RCVBUF, libc::SO_LINGER]
         .map(|option| SeccompRule::new(vec![is(1, libc::SOL_SOCKET)?, is(2, option)?]));
     let mut rules = all(allowed::WITHOUT_EFFECT);
     rules.insert(
         libc::SYS_setsockopt,
-        buffers.into_iter().collect::<Result<_, _>>()?,
+        options.into_iter().collect::<Result<_, _>>()?,
     );
     Ok(rules)
 }

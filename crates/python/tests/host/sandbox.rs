@@ -142,6 +142,21 @@ def workflow(_request, settings):
     assert_eq!(result, json!(["EINVAL", "EINVAL", "text"]));
 }
 
+/// A thread of the host would hang when it reads a message with such a socket, because the kernel closes the socket then.
+#[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_make_a_socket_whose_closing_waits() {
+    let file = r#"
+import socket, struct
+
+def workflow(_request, settings):
+    with socket.socket() as tcp:
+        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 1000))
+        return struct.unpack("ii", tcp.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER, 8))
+"#;
+    let result = result(&Workshop::confined(), file, Value::Null).await;
+    assert_eq!(result, json!([0, 0]));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn code_cannot_narrow_the_range_of_its_ports() {
     let file = r#"
