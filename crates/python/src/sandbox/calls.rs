@@ -280,6 +280,9 @@ fn without_effect() -> Result<Rules, BackendError> {
         libc::SYS_setsockopt,
         options.into_iter().collect::<Result<_, _>>()?,
     );
+    // The memory of a run does not include its pages in the swap space, so code could fill that space.
+    let swaps = SeccompRule::new(vec![is(2, libc::MADV_PAGEOUT)?])?;
+    rules.insert(libc::SYS_madvise, vec![swaps]);
     Ok(rules)
 }
 

@@ -158,6 +158,20 @@ def workflow(_request, settings):
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_move_its_memory_to_the_swap_space() {
+    // The kernel rejects this address, so only a call that does nothing succeeds.
+    let file = r#"
+import ctypes
+
+def workflow(request, settings):
+    return [ctypes.CDLL(None).madvise(ctypes.c_void_p(1), ctypes.c_size_t(1), advice) for advice in request["body"]]
+"#;
+    let advices = json!([libc::MADV_PAGEOUT, libc::MADV_DONTNEED]);
+    let result = result(&Workshop::confined(), file, advices).await;
+    assert_eq!(result, json!([0, -1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn code_cannot_narrow_the_range_of_its_ports() {
     let file = r#"
 import socket
