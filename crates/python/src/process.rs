@@ -33,7 +33,7 @@ use crate::{
     frames,
     host::{Failure, Save, Work, lost},
     log::Log,
-    sandbox::Confined,
+    sandbox::{Confined, FILES_MAX},
     signals,
     watch::{self, Allowance, Excess, Place, Watched},
 };
@@ -514,13 +514,30 @@ fn blocking(socket: UnixStream) -> io::Result<Socket> {
 /// Raises this process's limit of open files for `runs` runs at once, as far as that is allowed. Shells and systemd start
 /// processes with a limit of 1,024.
 pub fn allow_files(runs: u32) {
-    /// For the loaded workflows and everything else.
-    const FILES: u64 = 4_096;
-    const FILES_PER_RUN: u64 = 4;
     let mut limit = getrlimit(Resource::Nofile);
-    let wanted = FILES + FILES_PER_RUN * u64::from(runs);
+    let wanted = files_for(runs);
     let most = limit.maximum.map_or(wanted, |most| most.min(wanted));
     limit.current = limit.current.map(|current| current.max(most));
     // This cannot fail, because the hard limit stays.
     let _ = setrlimit(Resource::Nofile, limit);
+}
+
+fn files_for(runs: u32) -> u64 {
+    /// For the loaded workflows and everything else. The kernel also compares the limit with all descriptors that this user
+    /// has on their way through sockets, and code can exceed its own limit by a whole message.
+    const FILES: u64 = 2 * FILES_MAX;
+    const FILES_PER_RUN: u64 = 4;
+    FILES + FILES_PER_RUN * u64::from(runs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_can_send_descriptors_when_code_has_sent_all_that_it_may() {
+        /// `SCM_MAX_FD` of Linux.
+        const DESCRIPTORS_PER_MESSAGE: u64 = 253;
+        assert!(files_for(1) > FILES_MAX + DESCRIPTORS_PER_MESSAGE);
+    }
 }

@@ -26,6 +26,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+pub(crate) use self::start::FILES_MAX;
 use self::start::Start;
 pub use self::{
     files::system_folder_of,

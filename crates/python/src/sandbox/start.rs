@@ -37,7 +37,7 @@ const UNCONFINED: &str = "So other people's code could read the keys of this mac
                           worker python` with --insecure-no-sandbox";
 
 /// Maximum number of open files of each process. Those that start runs need one for each run.
-const FILES_MAX: u64 = 4_096;
+pub(crate) const FILES_MAX: u64 = 4_096;
 
 /// Called first in `main`. Returns `None` unless a [`Sandbox`](super::Sandbox) has started this process. Otherwise, the
 /// process confines itself and becomes another program. It returns only if this has failed.
