@@ -140,6 +140,7 @@ impl Runner {
             // same source may have different names, which tracebacks show.
             id: format!("{} {} {}", task.task().flow_id, fields.code, fields.file),
             group: format!("{} {}", task.task().environment, task.task().account),
+            is_production: task.task().environment.is_empty(),
             file: fields.file,
             source: source.source,
         };

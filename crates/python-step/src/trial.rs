@@ -48,6 +48,7 @@ async fn load(
     let code = Code {
         id: "trial".to_owned(),
         group: String::new(),
+        is_production: true,
         file: file.to_owned(),
         source: source.into(),
     };

@@ -62,6 +62,8 @@ pub struct Code {
     /// Files of different groups never share the imported packages, which may have a state. If all code needs too much
     /// memory, the group with the most loses a process.
     pub group: String,
+    /// Other code cannot take the last threads that the kernel allows. All files of a group must have the same value.
+    pub is_production: bool,
     /// The name of the file in messages and tracebacks.
     pub file: String,
     pub source: Arc<str>,

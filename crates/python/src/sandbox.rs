@@ -104,6 +104,8 @@ pub(crate) struct Program {
     /// Whether the program installs packages, whose files may be larger than those of a run. If it is kept, it prints
     /// everything to stderr.
     pub(crate) installs: bool,
+    /// Whether the program leaves the last threads to the code of production.
+    pub(crate) leaves_threads: bool,
 }
 
 /// A command that runs in the sandbox. It can only be started with limits for everything that it starts.
@@ -244,6 +246,7 @@ impl Sandbox {
         environment: &Environment,
         work: &Path,
         arguments: &[&OsStr],
+        is_production: bool,
     ) -> Confined {
         let files = arguments.iter().map(Path::new);
         let files = files.filter(|file| file.is_absolute()).map(Path::to_owned);
@@ -262,6 +265,7 @@ impl Sandbox {
             gets_report: true,
             is_run: is_node,
             installs: false,
+            leaves_threads: !is_production,
         });
         let command = confined.edit();
         for name in VARIABLES {
@@ -358,7 +362,7 @@ mod tests {
     fn launcher_gets_everything_that_it_needs_to_become_python() {
         let arguments = ["-I", "/runner.py", ""].map(OsStr::new);
         let sandbox = sandbox(Some("/proc/self/exe"));
-        let mut command = sandbox.code(&environment(), Path::new("/w"), &arguments);
+        let mut command = sandbox.code(&environment(), Path::new("/w"), &arguments, false);
         let command = command.edit();
         assert_eq!(command.get_program(), "/proc/self/exe");
         assert_eq!(command.get_current_dir(), Some(Path::new("/w")));
@@ -367,7 +371,7 @@ mod tests {
         let start = Start::read(words).expect("complete");
         assert!(!start.is_optional);
         let program = start.program;
-        assert!(program.is_kept && program.gets_report);
+        assert!(program.is_kept && program.gets_report && program.leaves_threads);
         assert_eq!(program.writes, [Path::new("/w")]);
         assert!(program.reads.starts_with(&environment().reads));
         assert!(program.reads.contains(&"/runner.py".into()));
@@ -395,7 +399,7 @@ mod tests {
     #[test]
     fn python_gets_no_other_variables() {
         let sandbox = sandbox(None);
-        let mut command = sandbox.code(&environment(), Path::new("/w"), &[OsStr::new("-V")]);
+        let mut command = sandbox.code(&environment(), Path::new("/w"), &[OsStr::new("-V")], true);
         let command = command.edit();
         let words: Vec<&OsStr> = command.get_args().collect();
         assert_eq!(words, ["-V", "none: no launcher"]);
@@ -439,7 +443,7 @@ mod tests {
             &["x", "false", "true", "true"],
             &["1", "maybe"],
             &[
-                "1", "true", "false", "true", "true", "false", "1", "/a", "1", "/w",
+                "1", "true", "false", "true", "true", "false", "false", "1", "/a", "1", "/w",
             ],
         ];
         for words in incomplete {

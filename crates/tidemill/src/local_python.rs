@@ -88,6 +88,7 @@ impl LocalPython {
         let code = Code {
             id: HEXLOWER.encode(&Sha256::digest(&script.source)),
             group: String::new(),
+            is_production: true,
             file: script.file.clone(),
             source: script.source.as_str().into(),
         };

@@ -299,10 +299,10 @@ impl Workflows {
         // Otherwise, Node.js collects garbage as if it had the whole machine.
         let heap = format!("--max-old-space-size={memory_mib}");
         let arguments = [heap.as_ref(), program.as_os_str(), modules.as_os_str()];
-        let command = self
-            .options
-            .sandbox
-            .code(environment, work.path(), &arguments);
+        let command =
+            self.options
+                .sandbox
+                .code(environment, work.path(), &arguments, code.is_production);
         let packages = hold(&environment.folder);
         let allowance = Allowance::run(memory_mib).of_group(&code.group);
         let process = Process::start_alone(command, work, packages, allowance).await;
@@ -338,12 +338,12 @@ impl Workflows {
             return Ok(Arc::clone(runner));
         }
         let allowance = Allowance::runner(memory_mib).of_group(&code.group);
-        let mut runner = self.start(environment, &packages, allowance).await;
+        let mut runner = self.start(environment, code, &packages, allowance).await;
         if !packages.is_empty() && !runner.as_ref().is_ok_and(|runner| runner.is_clean) {
             // Each workflow imports them itself, and reports their errors.
             tracing::info!(packages, "packages are not shared between Python workflows");
             drop(runner);
-            runner = self.start(environment, "", allowance).await;
+            runner = self.start(environment, code, "", allowance).await;
         }
         let runner = Arc::new(runner?);
         *slot = Some((Arc::clone(&runner), files));
@@ -369,6 +369,7 @@ impl Workflows {
     async fn start(
         &self,
         environment: &Environment,
+        code: &Code,
         modules: &str,
         allowance: Allowance,
     ) -> Result<Runner, Failure> {
@@ -385,7 +386,7 @@ impl Workflows {
             OsStr::new(modules),
         ];
         let sandbox = &self.options.sandbox;
-        let command = sandbox.code(environment, work.path(), &arguments);
+        let command = sandbox.code(environment, work.path(), &arguments, code.is_production);
         let packages = hold(&environment.folder);
         let mut runner = Runner::start(command, work, packages, allowance, LOAD_TIME).await;
         if let Err(failure) = &mut runner

@@ -38,6 +38,9 @@ const UNCONFINED: &str = "So other people's code could read the keys of this mac
 
 /// Maximum number of open files of each process. Those that start runs need one for each run.
 pub(crate) const FILES_MAX: u64 = 4_096;
+/// Only production gets the last one in this number of the threads of code. The watch must still be able to see too many
+/// threads of the others, so this part is smaller than the quarter that it leaves (`watch/total.rs`).
+const THREADS_PER_RESERVED: u64 = 8;
 
 /// Called first in `main`. Returns `None` unless a [`Sandbox`](super::Sandbox) has started this process. Otherwise, the
 /// process confines itself and becomes another program. It returns only if this has failed.
@@ -114,9 +117,17 @@ impl Start {
             gets_report,
             is_run,
             installs,
+            leaves_threads,
         } = self.program;
         let mut words: Vec<OsString> = vec![self.keeper.to_string().into()];
-        let flags = [self.is_optional, is_kept, gets_report, is_run, installs];
+        let flags = [
+            self.is_optional,
+            is_kept,
+            gets_report,
+            is_run,
+            installs,
+            leaves_threads,
+        ];
         words.extend(flags.map(|is_so| is_so.to_string().into()));
         for paths in [reads, writes] {
             words.push(paths.len().to_string().into());
@@ -135,6 +146,7 @@ impl Start {
         let gets_report = words.next()?.to_str()?.parse().ok()?;
         let is_run = words.next()?.to_str()?.parse().ok()?;
         let installs = words.next()?.to_str()?.parse().ok()?;
+        let leaves_threads = words.next()?.to_str()?.parse().ok()?;
         let mut paths = || {
             let count: usize = words.next()?.to_str()?.parse().ok()?;
             Some(words.by_ref().take(count).map(PathBuf::from).collect())
@@ -152,6 +164,7 @@ impl Start {
                 gets_report,
                 is_run,
                 installs,
+                leaves_threads,
             },
         })
     }
@@ -183,7 +196,7 @@ impl Start {
             .write(true)
             .open("/proc/self/oom_score_adj");
         drop(score.and_then(|mut score| score.write_all(OOM_SCORE.as_bytes())));
-        limit_resources(program.is_kept && !program.installs);
+        limit_resources(&program);
         if program.is_run {
             lower(Resource::Nofile, PYTHON_PROCESS_FILES_MAX);
         }
@@ -259,6 +272,8 @@ fn give_up_privileges() -> io::Result<()> {
 ///
 /// Lets code start at most half of the processes and threads that the system allows, so that the server can always start
 /// its own. All code together shares this number. The kernel does not enforce it for root, but `watch/total.rs` does.
+/// Code can reach this number between two looks of the watch, again and again. So other environments get a lower one than
+/// production: the kernel compares the same count with the limit of the process that asks.
 ///
 /// The kernel also counts queued signals and POSIX timers for each user, so code gets half of them too. A smaller limit
 /// would not protect other runs: the kernel would compare it with the count of all runs together.
@@ -266,16 +281,22 @@ fn give_up_privileges() -> io::Result<()> {
 /// Some systems let users raise priorities. Code may not, because the host lowers those of greedy runs.
 ///
 /// Programs that run users' code cannot write larger files than a run may write in all.
-fn limit_resources(runs_code: bool) {
+fn limit_resources(program: &Program) {
     let files = getrlimit(Resource::Nofile).maximum;
     lower(Resource::Nofile, files.unwrap_or(FILES_MAX).min(FILES_MAX));
     for nothing in [Resource::Core, Resource::Nice, Resource::Rtprio] {
         lower(nothing, 0);
     }
-    if runs_code {
+    if program.is_kept && !program.installs {
         lower(Resource::Fsize, PYTHON_WRITTEN_BYTES_MAX);
     }
-    lower(Resource::Nproc, threads_max());
+    let threads = threads_max();
+    let left = if program.leaves_threads {
+        threads / THREADS_PER_RESERVED
+    } else {
+        0
+    };
+    lower(Resource::Nproc, threads - left);
     if let Some(most) = getrlimit(Resource::Sigpending).current {
         lower(Resource::Sigpending, most / 2);
     }

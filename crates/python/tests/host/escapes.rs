@@ -477,6 +477,25 @@ def workflow(settings):
     assert_eq!(data(&report), json!([50, errors]));
 }
 
+/// Bursts of threads in staging had kept the runs of production from starting.
+#[tokio::test]
+async fn code_of_other_environments_leaves_an_eighth_of_the_threads_to_production() {
+    let workshop = Workshop::confined();
+    let source = "import resource\nLIMITS = resource.getrlimit(resource.RLIMIT_NPROC)\n\
+                  def workflow(settings): return list(LIMITS)";
+    let staging = Code {
+        id: "staging".into(),
+        group: "staging".into(),
+        is_production: false,
+        ..code(source)
+    };
+    let of_production = data(&workshop.run(&code(source), Value::Null).await);
+    let all = of_production[0].as_u64().expect("a limit");
+    let most = all - all / 8;
+    let of_staging = data(&workshop.run(&staging, Value::Null).await);
+    assert_eq!(of_staging, json!([most, most]));
+}
+
 #[tokio::test]
 async fn signals_of_a_loaded_file_do_not_keep_its_runs_from_starting() {
     let workshop = Workshop::confined();

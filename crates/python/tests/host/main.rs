@@ -118,6 +118,7 @@ fn code(source: &str) -> Code {
     Code {
         id: source.into(),
         group: String::new(),
+        is_production: true,
         file: "signup.py".into(),
         source: source.into(),
     }
