@@ -50,6 +50,7 @@ pub use self::{
     user::{grants as user_grants, identity_id, password_limit},
 };
 pub(crate) use self::{
+    alert::alert_that_starts,
     connection::keeps_tokens,
     grant::has_lost_access,
     secret::{check_seals, keep_secrets},

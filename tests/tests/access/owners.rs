@@ -441,10 +441,6 @@ async fn new_account_has_nothing_to_do_with_a_deleted_one_of_its_name() -> Resul
         ..ChangeFlowOwnersRequest::default()
     };
     let old = bob().await?;
-    let node = "{id: a, componentId: subflow, function: run, retry: {maxAttempts: 1}, \
-                fields: {flow: marker-flow, wait: false}}";
-    old.apply_and_start(&format!("{{name: planted, graph: {{nodes: [{node}]}}}}"))
-        .await?;
     let (flow, execution) = guarded.private_flow().await?;
     guarded.admin.send(share.clone()).await?;
     let stop = StopFlowRequest {
@@ -468,6 +464,11 @@ async fn new_account_has_nothing_to_do_with_a_deleted_one_of_its_name() -> Resul
     };
     old.send(wait).await?;
     old.send(read.clone()).await?;
+    // Only now, because an active caller would prevent the deletion.
+    let node = "{id: a, componentId: subflow, function: run, retry: {maxAttempts: 1}, \
+                fields: {flow: marker-flow, wait: false}}";
+    old.apply_and_start(&format!("{{name: planted, graph: {{nodes: [{node}]}}}}"))
+        .await?;
 
     guarded.delete("user", "bob").await?;
     let new = bob().await?;

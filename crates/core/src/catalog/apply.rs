@@ -205,6 +205,7 @@ impl Catalog {
         let (mut affected, mut known_at_home) = (vec![id], Vec::new());
         if row.name != name {
             self.require_plain_name(scope.tenant, &name, rows)?;
+            self.require_unused_name(scope, &row, rows)?;
             affected = row.deployment_ids(id).collect();
             self.require_few_uses(&affected, rows)?;
             for id in &affected {
@@ -309,6 +310,9 @@ impl Catalog {
         let mut deployments = Vec::new();
         for id in &ids {
             deployments.push((*id, self.deployment_to_delete(scope, &found, *id, rows)?));
+        }
+        if is_whole {
+            self.require_unused_name(scope, &found.row, rows)?;
         }
         self.delete_settings(scope, &found, request_id, rows)?;
         let of_others = self.size_of_other_flows(&found.row, rows)?;

@@ -1,4 +1,5 @@
 //! The connections that flows use. References from drafts and from running versions protect them from being deleted.
+//! Running versions also refer to the names of the flows that they call, which protects private flows in the same way.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -11,20 +12,20 @@ use tidemill_flow::{
     python::runs_code,
 };
 use tidemill_rows::table::{
-    FLOW_KIND, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
+    FLOW_KIND, FlowRow, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
 };
 use tidemill_types::{
     FlowId, Scope, TenantId,
     environment::qualified,
     flow::{FlowDocument, FlowNode},
-    limits::BATCH_ROWS_MAX,
+    limits::{BATCH_ROWS_MAX, RESOURCES_DELETED_MAX},
 };
 
-use super::Catalog;
+use super::{Catalog, resource::user_name};
 use crate::{
     DecideError, Rejection,
     owners::require_in,
-    resource::{self, Resources, refusal_of_code},
+    resource::{self, Resources, alert_that_starts, refusal_of_code},
     write_buffer::{Damage, Rows},
 };
 
@@ -152,6 +153,39 @@ impl Catalog {
         Ok(())
     }
 
+    /// Rejects the deletion or a new name of a private flow while an alert or a running version names it. Anybody could take
+    /// the free name, get their notices, calls and signals, and choose the results.
+    pub(super) fn require_unused_name(
+        &self,
+        scope: &Scope,
+        row: &FlowRow,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        if !row.owners.is_private {
+            return Ok(());
+        }
+        let resources = Resources::new(row.tenant, &self.writes, rows);
+        let mut user = alert_that_starts(&row.name, resources)?;
+        for caller in resources.users_of(&name_of_flow(&row.name), RESOURCES_DELETED_MAX)? {
+            // A leader with an older release leaves these references behind when it stops a flow.
+            let found = resources.flow(&caller.name)?;
+            let deployment = resources.deployment(found.and_then(|it| it.deployment_id()))?;
+            if deployment.version > 0 {
+                user = Some(caller);
+                break;
+            }
+        }
+        let Some(user) = user else {
+            return Ok(());
+        };
+        Err(Rejection::ResourceInUse {
+            kind: "the name of the private flow",
+            name: row.name.clone(),
+            by: user_name(scope, resources, &user)?,
+        }
+        .into())
+    }
+
     /// Adds the references of a new flow to its connections.
     pub(super) fn add_uses(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
         for added in self.uses_of(flow, rows)? {
@@ -209,14 +243,16 @@ impl Catalog {
         for gone in old.difference(&new) {
             self.writes.delete(reference_key(gone));
         }
-        for added in new.difference(&old) {
+        // An older release may have started the version, without references to the flows that it calls.
+        let may_be_missing = |one: &&ReferenceId| one.used.kind == FLOW_KIND || !old.contains(*one);
+        for added in new.iter().filter(may_be_missing) {
             self.writes.put(reference_key(added), Bytes::new());
         }
         Ok(done)
     }
 
-    /// Returns what a deployment uses: the connections in the versions that run. In `default`, also those in the draft;
-    /// elsewhere, also the environment.
+    /// Returns what a deployment uses: the connections and the called flows in the versions that run. In `default`, also the
+    /// connections in the draft; elsewhere, also the environment.
     fn uses_of(&self, id: FlowId, rows: &dyn Rows) -> Result<BTreeSet<ReferenceId>, Damage> {
         let Some(found) = self.flow_of(id, rows)? else {
             return Ok(BTreeSet::new());
@@ -232,6 +268,7 @@ impl Catalog {
                 && let Some(version) = self.writes.read::<FlowVersionRow>(rows, &key)?
             {
                 used.extend(connections_in(&version.document, &found.environment));
+                used.extend(called_in(&version.document));
             }
         }
         let reference = |used| ReferenceId {
@@ -336,4 +373,26 @@ fn connections_in(document: &[u8], environment: &str) -> Vec<ResourceId> {
     let names = names.filter(|name| !name.is_empty() && !name.chars().any(char::is_control));
     let id = |name| resource::id::<Connection>(&qualified(name, environment));
     names.map(id).collect()
+}
+
+/// Returns the names of the flows that a document calls or signals. All environments share these names.
+fn called_in(document: &[u8]) -> Vec<ResourceId> {
+    let version: Value = serde_json::from_slice(document).unwrap_or_default();
+    let nodes = version["graph"]["nodes"].as_array().into_iter().flatten();
+    let calls = nodes.filter(|node| {
+        let component = node["componentId"]
+            .as_str()
+            .and_then(Builtin::from_component);
+        matches!(component, Some(Builtin::Subflow | Builtin::Signal))
+    });
+    let names = calls.filter_map(|node| node["fields"]["flow"].as_str());
+    let names = names.filter(|name| !name.is_empty() && !name.chars().any(char::is_control));
+    names.map(name_of_flow).collect()
+}
+
+fn name_of_flow(name: &str) -> ResourceId {
+    ResourceId {
+        kind: FLOW_KIND,
+        name: name.to_owned(),
+    }
 }

@@ -447,7 +447,7 @@ fn with_parts(
 }
 
 /// Describes what uses a resource. Does not name a private flow that the caller does not see.
-fn user_name(
+pub(super) fn user_name(
     scope: &Scope,
     resources: Resources<'_>,
     ResourceId { kind, name }: &ResourceId,

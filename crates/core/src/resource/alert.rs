@@ -1,8 +1,11 @@
 //! Alerts: tell somebody when flows fail or fall silent. `partition/alerts.rs` watches the flows.
 
-use tidemill_api::{Kind as _, v1::Alert};
+use tidemill_api::{
+    Kind as _,
+    v1::{Alert, resource::Spec},
+};
 use tidemill_flow::code;
-use tidemill_rows::table::{AlertRow, resources_prefix};
+use tidemill_rows::table::{AlertRow, ResourceId, resources_prefix};
 use tidemill_types::{
     TenantId, Timestamp,
     duration::FlowDuration,
@@ -13,8 +16,8 @@ use tidemill_types::{
     scope::account,
 };
 
-use super::{Change, Problems, Resource};
-use crate::{DecideError, Rejection};
+use super::{Change, Problems, Resource, Resources, from_row, id};
+use crate::{DecideError, Rejection, write_buffer::Damage};
 
 const START: &str = "executions.start";
 const REPEAT_MS_DEFAULT: u64 = 4 * 60 * 60 * 1_000;
@@ -93,6 +96,21 @@ impl Resource for Alert {
         }
         Ok(())
     }
+}
+
+/// Returns an alert, in any environment, that sends its notices to the flow with this name.
+pub(crate) fn alert_that_starts(
+    flow: &str,
+    resources: Resources<'_>,
+) -> Result<Option<ResourceId>, Damage> {
+    let prefix = resources_prefix(resources.tenant(), Alert::INFO.number);
+    for (_, value) in resources.scan(&prefix, usize::MAX)? {
+        let stored = from_row(value)?;
+        if matches!(&stored.spec, Some(Spec::Alert(alert)) if alert.start == flow) {
+            return Ok(Some(id::<Alert>(&stored.name)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns an alert as partitions keep it. `actor` has applied it.

@@ -71,7 +71,8 @@ pub fn references(rows: &MemoryRows) -> Checked {
     Ok(())
 }
 
-/// Adds the references of all drafts and of all running versions to connections.
+/// Adds the references of all drafts and of all running versions to connections, and those of the versions to the flows
+/// that they call.
 fn add_uses_of_flows(expected: &mut BTreeSet<ReferenceId>, rows: &MemoryRows) -> Checked {
     for (key, value) in view::table(rows, PartitionId::CATALOG, Table::FlowDraft) {
         let row = flow_of_key(&key).map(|id| view::row::<FlowRow>(rows, &flow_key(id)));
@@ -93,6 +94,21 @@ fn add_uses_of_flows(expected: &mut BTreeSet<ReferenceId>, rows: &MemoryRows) ->
                 .map_err(|error| violation(format!("a document of {}: {error}", flow.name)))
         });
         let documents = documents.collect::<Result<Vec<_>, _>>()?;
+        // The first document is the draft.
+        let versions = documents.iter().skip(1);
+        let running = versions.filter_map(|document| document["graph"]["nodes"].as_array());
+        for node in running.flatten() {
+            if matches!(node["componentId"].as_str(), Some("subflow" | "signal"))
+                && let Some(called) = node["fields"]["flow"].as_str()
+            {
+                let [used, user] = [called, flow.name.as_str()].map(|name| ResourceId {
+                    kind: FLOW_KIND,
+                    name: name.to_owned(),
+                });
+                let tenant = flow.tenant;
+                expected.insert(ReferenceId { tenant, used, user });
+            }
+        }
         let nodes = documents
             .iter()
             .filter_map(|document| document["graph"]["nodes"].as_array());

@@ -286,6 +286,43 @@ fn promotion_rollback_and_failed_start_keep_the_earlier_starters() {
 }
 
 #[test]
+fn private_flow_keeps_its_name_while_a_running_version_or_an_alert_names_it() {
+    let delete = |bench: &mut Bench, flow: &str| {
+        let (scope, flow, request_id) = (user("ada"), flow.into(), bench.request());
+        bench.ask(CatalogCommand::Delete {
+            scope,
+            flow,
+            request_id,
+        })
+    };
+    let assert_kept = |bench: &mut Bench, name: &str, by: &str| {
+        let found = bench.catalog.find(&Scope::open(), name, &bench.rows);
+        let id = found.expect("a flow").flow;
+        let document = DOCUMENT.replace("orders", "other");
+        let renamed = bench.apply_for(&user("ada"), &document, Some(id), &[]);
+        for answer in [renamed, delete(bench, name)] {
+            let error = answer.expect_err("in use").to_string();
+            assert!(error.contains(by), "{error}");
+        }
+    };
+    let mut bench = Bench::with_call_in_version_2();
+    for name in ["payroll", "notify"] {
+        bench.add_private_flow(name, "ada");
+    }
+    bench.apply_alert_as("ada");
+    assert_kept(&mut bench, "notify", "alert \"all\"");
+
+    bench
+        .deploy_orders_as("ada", &start("@staging", 2))
+        .expect("started");
+    assert_kept(&mut bench, "payroll", "flow \"orders@staging\"");
+    bench
+        .deploy_orders_as("ada", &start("@staging", 1))
+        .expect("started");
+    delete(&mut bench, "payroll").expect("only the draft calls it");
+}
+
+#[test]
 fn unchanged_alert_gains_private_flows_and_never_loses_any() {
     let mut bench = Bench::with_users();
     assert!(bench.apply_alert_as("bob"));
