@@ -59,3 +59,16 @@ async fn start_needs_a_version_if_the_newest_one_did_not_run_last() -> Result<()
     ensure!(cli.json(&["flow", "get", "f"]).await?["active_version"] == 2);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shown_version_comes_with_the_command_that_starts_it_by_id() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    let flow = cli.json(&["flow", "get", "f"]).await?;
+    let id = flow["id"].as_str().unwrap_or_default();
+    let shown = run(&cli, "flow get f --document --flow-version 0").await?;
+    let command = format!("flow start {id} --flow-version 2");
+    ensure!(shown.stderr.contains(&command), "{shown}");
+    run(&cli, &command).await?.success()?;
+    Ok(())
+}

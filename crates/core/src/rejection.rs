@@ -170,13 +170,14 @@ pub enum Rejection {
     /// Somebody has taken the version back in this environment.
     #[error(
         "version {version} of {flow} was taken back by {by}{}; publish a newer one, or insist with `tidemill deploy \
-         {} --flow-version {version} --force`",
-        because(.reason),
-        tidemill_types::text::shell_word(.flow)
+         {deployment} --flow-version {version} --force`",
+        because(.reason)
     )]
     TakenBack {
         /// Name of the flow with its environment.
         flow: String,
+        /// Id of the flow in that environment.
+        deployment: FlowId,
         /// The version in the request.
         version: u32,
         /// Who has taken it back, as in the journal.

@@ -41,13 +41,10 @@ impl FlowIn {
         environment::qualified(&self.row.name, &self.environment)
     }
 
-    /// Returns the flow with its environment as an argument of a command that people paste into a shell.
+    /// Returns the flow with its environment as an argument of a command that people paste into a shell. It has the id,
+    /// because somebody could give the name to another flow between a check and a start.
     pub(super) fn argument(&self) -> String {
-        // Even in quotes, the command would take such a name for an option.
-        if self.row.name.starts_with('-') {
-            return environment::qualified(&self.flow.to_string(), &self.environment);
-        }
-        tidemill_types::text::shell_word(&self.name())
+        environment::qualified(&self.flow.to_string(), &self.environment)
     }
 
     /// Rejects the request unless a deployment of this flow, in any environment, is inactive.

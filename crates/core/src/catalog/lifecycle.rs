@@ -139,6 +139,7 @@ impl Catalog {
             let flow = found.name();
             return Err(Rejection::TakenBack {
                 flow,
+                deployment: id,
                 version,
                 by,
                 reason,

@@ -167,8 +167,10 @@ impl Catalog {
         if self.writes.get(rows, &key)?.is_some() {
             return Ok(());
         }
-        let reason = "the draft uses connections and has unpublished changes, which somebody else may have made: check it \
-                      with `tidemill flow get`, publish it with `tidemill flow publish`, and push again";
+        let reason = format!(
+            "the draft uses connections and has unpublished changes, which somebody else may have made: check it with \
+             `tidemill flow get {id}`, publish it with `tidemill flow publish {id}`, and push again"
+        );
         Err(Rejection::invalid("flow", reason).into())
     }
 
@@ -198,11 +200,11 @@ impl Catalog {
         if code.replace_in(&mut known, node).is_ok() && known == *draft {
             return Ok(());
         }
-        let name = found.name();
+        let (name, word) = (found.name(), found.argument());
         let reason = format!(
             "the draft has other changes than this code, which {name} has not run yet, and somebody else may have made them: push \
-             with --no-start, check the version with `tidemill flow get --document --flow-version N`, and start it with \
-             `tidemill flow start --flow-version N`"
+             with --no-start, check the version with `tidemill flow get {word} --document --flow-version N`, and start it with \
+             `tidemill flow start {word} --flow-version N`"
         );
         Err(Rejection::invalid("flow", reason).into())
     }
@@ -228,9 +230,10 @@ impl Catalog {
             return Ok(None);
         }
         if let Some(call) = carried.objection {
+            let word = found.argument();
             let reason = format!(
-                "{call}: push with --no-start, check the version with `tidemill flow get --document --flow-version N`, and start it \
-                 with `tidemill flow start --flow-version N`"
+                "{call}: push with --no-start, check the version with `tidemill flow get {word} --document --flow-version N`, and start it \
+                 with `tidemill flow start {word} --flow-version N`"
             );
             return Err(Rejection::invalid("flow", reason).into());
         }

@@ -132,6 +132,7 @@ impl Bench {
 fn assert_lends_nothing(result: Result<(), Rejection>) {
     let error = result.expect_err("rejected").to_string();
     assert!(error.contains("\"payroll\" with your rights"), "{error}");
+    assert!(error.contains("`tidemill flow get flw_"), "{error}");
 }
 
 #[test]
@@ -198,17 +199,17 @@ fn promotion_and_rollback_do_not_lend_private_flows_to_a_planted_call() {
 }
 
 #[test]
-fn name_of_a_flow_is_one_harmless_argument_of_a_suggested_command() {
+fn suggested_command_has_the_id_of_a_flow_instead_of_its_name() {
     let mut bench = Bench::with_users();
     let mut find = |name: &str| {
         bench.apply(&DOCUMENT.replace("orders", name));
         let found = bench.catalog.find(&Scope::open(), name, &bench.rows);
         found.expect("a flow")
     };
-    assert_eq!(find("orders").argument(), "orders");
-    assert_eq!(find("a$(id) b").argument(), "'a$(id) b'");
-    let option = find("--force");
-    assert_eq!(option.argument(), option.flow.to_string());
+    for name in ["orders", "a$(id) b", "--force"] {
+        let found = find(name);
+        assert_eq!(found.argument(), found.flow.to_string());
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::Value;
 use tidemill_sdk::api::{Flow, GetFlowRequest, GetFlowVersionRequest};
 
+use super::start::reference;
 use crate::{
     context::Context,
     failure::Failure,
@@ -32,18 +33,23 @@ pub struct Get {
 impl Get {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client().await?;
-        if let Some(version) = self.flow_version {
-            let request = GetFlowVersionRequest {
-                flow: self.flow,
-                version,
-            };
-            let version = client.send(request).await?.version;
-            return context
-                .output
-                .document(&document(&version.unwrap_or_default().document)?);
-        }
         let answer = client.send(GetFlowRequest { flow: self.flow }).await?;
         let flow = answer.flow.unwrap_or_default();
+        if let Some(version) = self.flow_version {
+            // Somebody could give the name to another flow with the same version numbers before the start.
+            let id = reference(&flow);
+            let request = GetFlowVersionRequest {
+                flow: id.clone(),
+                version,
+            };
+            let found = client.send(request).await?.version.unwrap_or_default();
+            context.output.document(&document(&found.document)?)?;
+            context.output.note(format!(
+                "To start exactly this version: tidemill flow start {id} --flow-version {}",
+                found.version
+            ));
+            return Ok(());
+        }
         if self.document {
             return context.output.document(&document(&flow.document)?);
         }

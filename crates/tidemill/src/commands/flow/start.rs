@@ -113,7 +113,7 @@ fn check_resumed(flow: &Flow, id: &str, newest: u32) -> Result<(), Failure> {
 }
 
 /// Returns the id of a flow in its environment. Before its first start there, that is the id in `default` with the environment.
-fn reference(flow: &Flow) -> String {
+pub(super) fn reference(flow: &Flow) -> String {
     let mut deployments = flow.deployments.iter();
     match deployments.find(|each| each.environment == environment::shown("")) {
         Some(default) if flow.id.is_empty() => {
