@@ -52,7 +52,7 @@ pub use self::{
 pub(crate) use self::{
     alert::alert_that_starts,
     connection::keeps_tokens,
-    grant::has_lost_access,
+    grant::{has_lost_access, permissions_of_account},
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
     settings::{SET_AGAIN, check_given_secrets},

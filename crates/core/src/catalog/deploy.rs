@@ -8,7 +8,7 @@ use tidemill_rows::{
     table::{DeploymentRow, FlowStatus, TakenBack, deployment_key},
 };
 use tidemill_types::{
-    Scope, environment,
+    Permissions, Scope, environment,
     limits::{RESOURCE_TEXT_CHARS_MAX, VERSIONS_REMEMBERED_MAX},
 };
 
@@ -17,7 +17,7 @@ use crate::{
     DecideError, Rejection,
     command::CatalogReply,
     owners::{CONTROL, require_in},
-    resource::Resources,
+    resource::{Resources, permissions_of_account},
     write_buffer::Rows,
 };
 
@@ -52,6 +52,9 @@ impl Catalog {
             row.taken_back.retain(|back| back.version != version);
         }
         let changed = self.check_start(scope, &found, id, &row, version, rows)?;
+        if changed {
+            self.check_first_start(scope, &found, &row, rows)?;
+        }
         let co_starters = match changed {
             true => self.co_starters_of_choice(scope, &found, &row, request, version, rows)?,
             false => Vec::new(),
@@ -114,6 +117,37 @@ impl Catalog {
         // Also if nothing has changed: the other environment may have another version when the request is repeated.
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
+    }
+
+    /// Rejects the first start of a private flow in an environment in which its creator could not start it. A developer in
+    /// `staging` may have created it ahead of a pipeline, so that the operators of production and their alerts do not see it.
+    /// `Start` does not check this, because it is the way to consent.
+    pub(super) fn check_first_start(
+        &self,
+        scope: &Scope,
+        found: &FlowIn,
+        row: &DeploymentRow,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        // The creator is empty after leaving the owners, and then has no permissions.
+        let creator = found.row.creator.as_str();
+        let is_foreign = scope.is_account() && creator != &*scope.actor;
+        if !found.row.owners.is_private || !is_foreign || row.last_active() > 0 {
+            return Ok(());
+        }
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let granted = permissions_of_account(creator, &found.environment, resources)?;
+        if Permissions::named(CONTROL).is_some_and(|needed| granted.contains(needed)) {
+            return Ok(());
+        }
+        let (name, word) = (found.name(), found.argument());
+        let reason = format!(
+            "{name} has never run, is private, and was not created by an owner who may start it there. Only {} and their alerts \
+             would see it. Share it with `tidemill flow owners {word} --add tenant`, or start it once with \
+             `tidemill flow start {word} --flow-version N`",
+            found.row.owners.accounts.join(", ")
+        );
+        Err(Rejection::invalid("flow", reason).into())
     }
 
     /// Returns the accounts that limit the calls of a version that others have chosen. Rejects a promotion or a rollback whose

@@ -221,6 +221,7 @@ impl Catalog {
     ) -> Result<Option<FlowId>, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, deployment) = self.deployment_or_new(found, rows)?;
+        self.check_first_start(scope, found, &deployment, rows)?;
         let carried = self.carry_over(scope, version, &deployment, rows)?;
         // A check that passes this point has an objection, so it never reaches the start.
         if request.check_only && carried.objection.is_none() {

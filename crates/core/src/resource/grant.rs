@@ -126,26 +126,59 @@ pub(crate) fn has_lost_access(scope: &Scope, resources: Resources<'_>) -> Result
     if user::is_locked_out(&id, resources)? {
         return Ok(true);
     }
-    let grants: Vec<_> = match resources.stored(&id)?.and_then(|it| it.spec) {
-        Some(Spec::User(user)) if !user.disabled => user::grants(&user).cloned().collect(),
-        Some(Spec::ServiceAccount(service)) if !service.disabled => service.grants,
-        _ => return Ok(true),
+    let Some(grants) = of_enabled_account(&id, resources)? else {
+        return Ok(true);
     };
     let Some(limit) = limit_of_token(&id, token, resources)? else {
         return Ok(true);
     };
-    let mut roles = BTreeMap::<_, Permissions>::new();
-    for grant in &grants {
-        let role = resources.get::<Role>(&grant.role)?.unwrap_or_default();
-        roles.insert(grant.role.as_str(), role::permissions(&role.permissions));
-    }
-    let (everywhere, environments) = by_environment(&grants, |name| roles[name].limited_to(limit));
+    let (everywhere, environments) = given_by(&grants, limit, resources)?;
     let mut before = scope.environments.iter().flat_map(|all| all.iter());
     let has_lost_somewhere = before.any(|(name, had)| {
         let there = environments.get(name).copied().unwrap_or_default();
         !everywhere.and(there).contains(*had)
     });
     Ok(has_lost_somewhere || !everywhere.contains(scope.permissions))
+}
+
+/// Returns the permissions of an account in an environment. `account` is its name in the journal.
+pub(crate) fn permissions_of_account(
+    account: &str,
+    environment: &str,
+    resources: Resources<'_>,
+) -> Result<Permissions, Damage> {
+    let Some(id) = account_id(account) else {
+        return Ok(Permissions::default());
+    };
+    let grants = of_enabled_account(&id, resources)?.unwrap_or_default();
+    let (everywhere, environments) = given_by(&grants, Permissions::ALL, resources)?;
+    Ok(everywhere.and(environments.get(environment).copied().unwrap_or_default()))
+}
+
+/// Returns the grants of an account, unless it is disabled or deleted.
+fn of_enabled_account(
+    id: &ResourceId,
+    resources: Resources<'_>,
+) -> Result<Option<Vec<Grant>>, Damage> {
+    Ok(match resources.stored(id)?.and_then(|it| it.spec) {
+        Some(Spec::User(user)) if !user.disabled => Some(user::grants(&user).cloned().collect()),
+        Some(Spec::ServiceAccount(service)) if !service.disabled => Some(service.grants),
+        _ => None,
+    })
+}
+
+/// Calls [`by_environment`] with the tenant's roles, each limited to `limit`.
+fn given_by(
+    grants: &[Grant],
+    limit: Permissions,
+    resources: Resources<'_>,
+) -> Result<(Permissions, EnvironmentPermissions), Damage> {
+    let mut roles = BTreeMap::<_, Permissions>::new();
+    for grant in grants {
+        let role = resources.get::<Role>(&grant.role)?.unwrap_or_default();
+        roles.insert(grant.role.as_str(), role::permissions(&role.permissions));
+    }
+    Ok(by_environment(grants, |name| roles[name].limited_to(limit)))
 }
 
 /// Returns the permissions that the token of an account with this mark can have, unless it is deleted.

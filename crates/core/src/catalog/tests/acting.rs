@@ -2,7 +2,7 @@
 
 use tidemill_api::v1::{
     Alert, ApplyResourceRequest, ChangeFlowOwnersRequest, DeployFlowRequest, Environment,
-    FlowOwner, PushCodeRequest, Resource, resource::Spec,
+    FlowOwner, Grant, PushCodeRequest, Resource, User, resource::Spec,
 };
 
 use super::*;
@@ -321,6 +321,51 @@ fn private_flow_keeps_its_name_while_a_running_version_or_an_alert_names_it() {
         .deploy_orders_as("ada", &start("@staging", 1))
         .expect("started");
     delete(&mut bench, "payroll").expect("only the draft calls it");
+}
+
+#[test]
+fn pipeline_does_not_first_start_a_flow_that_a_developer_in_staging_has_hidden() {
+    let mut bench = Bench::with_users();
+    bench
+        .store("staging", Environment::default())
+        .expect("created");
+    let in_staging = User {
+        grants: vec![Grant {
+            role: "developer".into(),
+            environments: vec!["staging".into()],
+        }],
+        ..User::default()
+    };
+    bench.store("ada", in_staging).expect("changed");
+    let request = PushCodeRequest {
+        flow: "orders".into(),
+        request_id: bench.request(),
+        file: "orders.py".into(),
+        source: "def workflow(_request): return 0".into(),
+        new_flow_id: FlowId::new(1, PartitionId(1), 7).to_string(),
+        owners: Vec::from(["ada", "bob"].map(|name| FlowOwner {
+            r#type: "user".into(),
+            name: name.into(),
+        })),
+        no_start: true,
+        ..PushCodeRequest::default()
+    };
+    let scope = user("ada");
+    bench
+        .ask(CatalogCommand::PushCode { scope, request })
+        .expect("created");
+    bench
+        .deploy_orders_as("bob", &start("@staging", 1))
+        .expect("she could start it there");
+    for answer in [
+        bench.deploy_orders_as("bob", &start("", 1)),
+        bench.push_orders_as("bob", 1),
+    ] {
+        let error = answer.expect_err("hidden").to_string();
+        assert!(error.contains("Only user:ada, user:bob"), "{error}");
+    }
+    assert!(bench.activate_as("bob"));
+    bench.push_orders_as("bob", 1).expect("he has consented");
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::{
     context::Context,
     failure::{Exit, Failure},
     table::{Table, printable},
-    views::{cell, flow_status},
+    views::{cell, flow_status, owners},
 };
 
 /// Create flows from files, or replace the drafts of existing flows.
@@ -198,6 +198,15 @@ impl Apply {
         };
         let answer = client.send(request).await?;
         let flow = answer.flow.unwrap_or_default();
+        // Somebody may have created the flow first, to hide it from the operators and their alerts.
+        let is_private = flow.owners.iter().all(|one| one.r#type != "tenant");
+        if self.start && is_private && self.owners.is_empty() {
+            context.output.note(printable(&format!(
+                "{}: the flow is private, so only {} and their alerts see it",
+                flow.name,
+                owners(&flow.owners).join(", ")
+            )));
+        }
         done.status = flow.status();
         done.version = flow.latest_version;
         done.name = flow.name;
