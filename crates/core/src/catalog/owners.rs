@@ -61,6 +61,9 @@ impl Catalog {
         let change = (("add", &**add), &**remove);
         let owners = self.owners_after(scope.tenant, &row.creator, &before, change, rows)?;
         self.check_removal(scope, (id, &row), &before, &owners, rows)?;
+        if owners.is_private && !before.is_private {
+            require_named(scope, &owners, add)?;
+        }
         let changed = owners != row.owners;
         if changed {
             self.set_owners(scope, id, row, owners, request_id, rows)?;
@@ -485,6 +488,27 @@ impl Catalog {
         let stored = resources.stored(&id)?;
         Ok(stored.map(|account| account.created_at.as_ref().map(micros).unwrap_or_default()))
     }
+}
+
+/// Rejects a request that makes a flow private, if another account stays an owner that the request does not name. Everybody can
+/// add themselves to a public flow, also a moment before this request.
+fn require_named(scope: &Scope, owners: &FlowOwners, add: &[FlowOwner]) -> Result<(), Rejection> {
+    let mut unnamed: BTreeSet<&str> = owners.accounts.iter().map(String::as_str).collect();
+    unnamed.remove(&*scope.actor);
+    for owner in add {
+        if let Some(account) = account_of("add", owner)? {
+            unnamed.remove(account.as_str());
+        }
+    }
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "these owners would still see the private flow, and may have added themselves: {}. Add or remove each of them in the \
+         same request",
+        unnamed.into_iter().collect::<Vec<_>>().join(", ")
+    );
+    Err(Rejection::invalid("remove", reason))
 }
 
 /// Returns the value of an owner's row in the index of private flows. It tells whether this account has created the flow. Rows

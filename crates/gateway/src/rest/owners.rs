@@ -86,16 +86,18 @@ pub(super) async fn change(
     new: Vec<FlowOwner>,
     request_id: String,
 ) -> Result<Flow, HttpError> {
-    let request = ChangeFlowOwnersRequest {
-        flow: flow.id.clone(),
-        add: without(&new, &flow.owners),
-        remove: without(&flow.owners, &new),
-        request_id,
-    };
+    let remove = without(&flow.owners, &new);
     // Clients often send back the owners that they have received.
-    if request.add.is_empty() && request.remove.is_empty() {
+    if remove.is_empty() && without(&new, &flow.owners).is_empty() {
         return Ok(flow);
     }
+    let request = ChangeFlowOwnersRequest {
+        flow: flow.id.clone(),
+        // A request that makes a flow private must name the owners that stay.
+        add: new,
+        remove,
+        request_id,
+    };
     let owners = answer(caller, request).await?.owners;
     Ok(Flow { owners, ..flow })
 }

@@ -199,7 +199,10 @@ fn creator_shares_a_flow_and_takes_it_back() {
     assert!(!again.expect("accepted").changed);
     let joined = bench.change_owners(&bob, &["user:bob"], &[]);
     assert!(joined.expect("accepted").changed);
-    let left = bench.change_owners(&ada, &[], &["tenant", "user:ada"]);
+    let unnamed = bench.change_owners(&ada, &[], &["tenant"]);
+    let error = unnamed.expect_err("he has added himself").to_string();
+    assert!(error.contains("themselves: user:bob."), "{error}");
+    let left = bench.change_owners(&ada, &["user:bob"], &["tenant", "user:ada"]);
     assert!(left.expect("accepted").changed);
     let recorded = ("user:ada".to_owned(), "user:bob".to_owned());
     assert_eq!(bench.recorded_owners(), recorded);
