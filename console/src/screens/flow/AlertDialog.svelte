@@ -15,7 +15,7 @@
   import Field from '../../ui/Field.svelte'
   import Segments from '../../ui/Segments.svelte'
   import ConnectionChoice from '../connections/ConnectionChoice.svelte'
-  import { ALERT_LABEL, notifier } from './alerts'
+  import { freeAlertLabel, notifier } from './alerts'
   import type { Draft } from './draft.svelte'
   import { namesOf } from './fields/forms'
   import { privateOwners } from './private-owners'
@@ -99,10 +99,10 @@
       })
     }
 
-    // Alerts find their flows by labels. A second alert uses the label of the first one.
+    // Alerts find their flows by labels.
     const { labels } = isObject(own.source.value) ? own.source.value : { labels: {} }
-    const label = String((isObject(labels) && labels[ALERT_LABEL]) || name)
-    const watched = stored?.flows ?? (which === 'all' ? {} : { [ALERT_LABEL]: label })
+    const label = freeAlertLabel(labels)
+    const watched = stored?.flows ?? (which === 'all' ? {} : { [label]: name })
     const { description, repeat, calm } = stored ?? {}
     const value = {
       description,
@@ -119,7 +119,7 @@
       expectedRevision: before?.revision,
       requestId,
     })
-    if (!before && which === 'this') own.change(setValue(own.text, ['labels', ALERT_LABEL], label))
+    if (!before && which === 'this') own.change(setValue(own.text, ['labels', label], name))
     ondone()
     onclose()
   })

@@ -5,8 +5,15 @@ import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { isObject } from '../../lib/graph/graph'
 import { privateOwners } from './private-owners'
 
-/** The label by which an alert watches a single flow. Its value is the alert's name. */
-export const ALERT_LABEL = 'alert'
+/**
+ * Returns a free key for the label by which a new alert watches a single flow. Its value is the alert's name. A label of the
+ * draft would not do: somebody may have copied it from a private flow, which the alert would then watch too.
+ */
+export function freeAlertLabel(labels: unknown): string {
+  let key = 'alert'
+  for (let number = 2; isObject(labels) && key in labels; number += 1) key = `alert-${number}`
+  return key
+}
 
 /** Returns whether an alert watches a flow with this name and these labels. */
 export function watches({ flows, start }: Pick<Alert, 'flows' | 'start'>, flow: string, labels: unknown): boolean {
