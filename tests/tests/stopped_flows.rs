@@ -31,6 +31,7 @@ async fn dry_run_compares_with_the_version_that_ran_last() -> Result<()> {
     let plan = run(&cli, "deploy f --flow-version 2 --dry-run").await?;
     let expected = "  compared with version 1, which ran last
   changed nodes: a
+  the flow loses its webhook
   the schedule changes
   the schedule runs first at ";
     ensure!(plan.stdout.contains(expected), "{plan}");
