@@ -12,11 +12,14 @@ const CHECKED: &[(&str, &str)] = &[
     // The server makes these ids, numbers and options.
     ("core/src/catalog/deploy.rs", "remedy"),
     ("core/src/partition/alerts/text.rs", "options"),
+    ("core/src/rejection.rs", "deployment"),
     ("core/src/rejection.rs", "kind"),
     ("tidemill/src/commands/agent/invite.rs", ""),
     ("tidemill/src/commands/backup/restore.rs", ""),
     ("tidemill/src/commands/cluster/add.rs", ""),
     ("tidemill/src/commands/execution.rs", "0"),
+    ("tidemill/src/commands/flow/start.rs", "last"),
+    ("tidemill/src/commands/flow/start.rs", "newest"),
     // These names are checked, and have only harmless characters.
     ("core/src/catalog/resource/agent.rs", "name"),
     ("tidemill/src/commands/deploy.rs", "from"),

@@ -44,9 +44,9 @@ impl Get {
             };
             let found = client.send(request).await?.version.unwrap_or_default();
             context.output.document(&document(&found.document)?)?;
+            let version = found.version;
             context.output.note(format!(
-                "To start exactly this version: tidemill flow start {id} --flow-version {}",
-                found.version
+                "To start exactly this version: tidemill flow start {id} --flow-version {version}"
             ));
             return Ok(());
         }
