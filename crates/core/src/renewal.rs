@@ -8,7 +8,10 @@
 use std::time::Duration;
 
 use tidemill_rows::table::ConnectionTokenRow;
-use tidemill_types::{Timestamp, limits::CONNECTION_TOKEN_ATTEMPT_MS_MAX};
+use tidemill_types::{
+    Timestamp,
+    limits::{CLOCK_JUMP_MS_MAX, CONNECTION_TOKEN_ATTEMPT_MS_MAX},
+};
 
 use crate::command::{IssuedTokens, TokenChange, TokenFailure};
 
@@ -16,6 +19,8 @@ use crate::command::{IssuedTokens, TokenChange, TokenFailure};
 const RENEWED_AT_PERCENT: u64 = 80;
 /// Tokens that are younger are not renewed because the API refuses them: new ones would not help.
 const REFUSED_AGE_MS_MIN: u64 = 60_000;
+/// Longest pause that a provider can ask for.
+pub(crate) const ASKED_PAUSE_MS_MAX: u64 = 60 * 60_000;
 
 /// Whether a call may use the present tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +43,10 @@ pub fn usable(row: &ConnectionTokenRow, refused: u64, now: Timestamp) -> Usable 
         0 => Usable::Yes,
         life if age_ms >= life => Usable::No,
         life if age_ms >= life * RENEWED_AT_PERCENT / 100 => Usable::NotForLong,
+        // Their age is unknown. A smaller error needs no renewal, because the rest of their life covers it.
+        life if ahead_ms(row.issued_at, now) > life * (100 - RENEWED_AT_PERCENT) / 100 => {
+            Usable::NotForLong
+        }
         _ => Usable::Yes,
     }
 }
@@ -45,11 +54,17 @@ pub fn usable(row: &ConnectionTokenRow, refused: u64, now: Timestamp) -> Usable 
 /// Returns true if it is time to ask for new tokens. `refused` is the number of the tokens that the API has refused, or 0.
 #[must_use]
 pub fn must_renew(row: &ConnectionTokenRow, refused: u64, now: Timestamp) -> bool {
-    let is_settled = now.millis_since(row.issued_at) >= REFUSED_AGE_MS_MIN;
+    let is_settled =
+        now.millis_since(row.issued_at) >= REFUSED_AGE_MS_MIN || ahead_ms(row.issued_at, now) > 0;
     let is_refused = refused == row.generation && is_settled;
-    !row.needs_authorization
-        && now >= row.retry_at
-        && (is_refused || usable(row, 0, now) != Usable::Yes)
+    // No pause is longer than the maximum, so a later end comes from a clock that was ahead.
+    let is_paused = now < row.retry_at && ahead_ms(row.retry_at, now) <= ASKED_PAUSE_MS_MAX;
+    !row.needs_authorization && !is_paused && (is_refused || usable(row, 0, now) != Usable::Yes)
+}
+
+/// Returns how far a stored time lies in the future, less the usual difference between the clocks of two nodes.
+fn ahead_ms(stored: Timestamp, now: Timestamp) -> u64 {
+    stored.millis_since(now).saturating_sub(CLOCK_JUMP_MS_MAX)
 }
 
 /// The renewal of one connection's tokens.
@@ -193,6 +208,7 @@ mod tests {
 
     use super::*;
 
+    const HOUR_MS: u64 = 3_600_000;
     const TIMEOUT: Duration = Duration::from_millis(CONNECTION_TOKEN_ATTEMPT_MS_MAX);
 
     fn row(attempt: u64) -> ConnectionTokenRow {
@@ -250,6 +266,40 @@ mod tests {
         assert_eq!(usable(&row, 6, row.issued_at), Usable::Yes);
         let endless = ConnectionTokenRow { life_ms: 0, ..row };
         assert_eq!(usable(&endless, 0, Timestamp::MAX), Usable::Yes);
+    }
+
+    #[test]
+    fn tokens_from_a_clock_that_was_ahead_are_renewed() {
+        let now = Timestamp::from_millis(1_000);
+        let issued = |ahead_ms, life_ms| ConnectionTokenRow {
+            generation: 7,
+            tokens: "sealed:1:aaaa".into(),
+            issued_at: now.plus_millis(ahead_ms),
+            life_ms,
+            ..ConnectionTokenRow::default()
+        };
+        let short = issued(3 * HOUR_MS, 90_000);
+        assert_eq!(usable(&short, 0, now), Usable::NotForLong);
+        assert!(must_renew(&short, 0, now));
+        for life_ms in [0, 24 * HOUR_MS] {
+            let long = issued(3 * HOUR_MS, life_ms);
+            assert!(!must_renew(&long, 0, now));
+            assert!(must_renew(&long, 7, now), "the API refuses them");
+        }
+        let of_other_node = issued(CLOCK_JUMP_MS_MAX, 1_000);
+        assert!(!must_renew(&of_other_node, 7, now));
+    }
+
+    #[test]
+    fn pause_from_a_clock_that_was_ahead_is_ignored() {
+        let now = Timestamp::from_millis(1_000);
+        let paused = |ms| ConnectionTokenRow {
+            generation: 7,
+            retry_at: now.plus_millis(ms),
+            ..ConnectionTokenRow::default()
+        };
+        assert!(!must_renew(&paused(ASKED_PAUSE_MS_MAX), 0, now));
+        assert!(must_renew(&paused(3 * HOUR_MS), 0, now));
     }
 
     #[test]

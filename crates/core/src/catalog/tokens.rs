@@ -25,7 +25,7 @@ use super::{Catalog, SYSTEM};
 use crate::{
     DecideError, Rejection,
     command::{CatalogEffect, CatalogReply, ChangeTokens, IssuedTokens, TokenChange, TokenFailure},
-    renewal::must_renew,
+    renewal::{ASKED_PAUSE_MS_MAX, must_renew},
     resource::{Resources, keeps_tokens, seal_of, uses_tokens},
     write_buffer::{Damage, Rows, visit},
 };
@@ -33,8 +33,6 @@ use crate::{
 /// The pause after the first failure. Each further failure doubles it.
 const PAUSE_MS_MIN: u64 = 30_000;
 const PAUSE_MS_MAX: u64 = 10 * 60_000;
-/// Longest pause that a provider can ask for.
-const ASKED_PAUSE_MS_MAX: u64 = 60 * 60_000;
 /// The size of a row without its tokens and the text of its problem.
 const BYTES_OF_ROW: usize = 512;
 /// Size of the largest tokens after their encryption, which adds a prefix and a tag and uses Base64.
