@@ -348,7 +348,8 @@ fn renew(
         });
     }
     let issued_at = own.issued_at.as_ref().map(micros).unwrap_or_default();
-    if now.millis_since(issued_at) < MACHINE_TOKEN_AGE_MS_MIN {
+    // A time in the future comes from a clock that was ahead. The token could not be renewed until then.
+    if issued_at <= now && now.millis_since(issued_at) < MACHINE_TOKEN_AGE_MS_MIN {
         return Err(Rejection::invalid(
             "token_hash",
             "the token was issued a moment ago: renew it later",

@@ -204,6 +204,17 @@ fn previous_token_works_until_the_machine_has_used_the_new_one() {
 }
 
 #[test]
+fn token_from_a_clock_that_was_ahead_can_be_renewed() {
+    let mut bench = Bench::with_agent();
+    let real = bench.now;
+    bench.now = real.plus_millis(3 * 3_600_000);
+    bench.invite_machine(1);
+    bench.join(1, "a", 100).expect("joined");
+    bench.catalog.set_node_time(real);
+    assert_eq!(bench.renew(100, 1, 101), Ok(true));
+}
+
+#[test]
 fn connection_needs_an_existing_agent_and_no_networks() {
     let mut bench = Bench::with_agent();
     let at = |agent: &str| Connection {
