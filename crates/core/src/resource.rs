@@ -50,7 +50,7 @@ pub use self::{
     user::{grants as user_grants, identity_id, password_limit},
 };
 pub(crate) use self::{
-    alert::alert_that_starts,
+    alert::alerts_that_start,
     connection::keeps_tokens,
     grant::{has_lost_access, permissions_of_account},
     secret::{check_seals, keep_secrets},

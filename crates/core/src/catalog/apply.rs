@@ -205,7 +205,7 @@ impl Catalog {
         let (mut affected, mut known_at_home) = (vec![id], Vec::new());
         if row.name != name {
             self.require_plain_name(scope.tenant, &name, rows)?;
-            self.require_unused_name(scope, &row, rows)?;
+            self.require_unused_name(scope, id, &row, rows)?;
             affected = row.deployment_ids(id).collect();
             self.require_few_uses(&affected, rows)?;
             for id in &affected {
@@ -312,7 +312,7 @@ impl Catalog {
             deployments.push((*id, self.deployment_to_delete(scope, &found, *id, rows)?));
         }
         if is_whole {
-            self.require_unused_name(scope, &found.row, rows)?;
+            self.require_unused_name(scope, id, &found.row, rows)?;
         }
         self.delete_settings(scope, &found, request_id, rows)?;
         let of_others = self.size_of_other_flows(&found.row, rows)?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 use serde_json::Value;
-use tidemill_api::v1::{Connection, Environment};
+use tidemill_api::v1::{Alert, Connection, Environment};
 use tidemill_flow::{
     Builtin, Problem, code,
     connector::{component_of, second_connection},
@@ -15,17 +15,17 @@ use tidemill_rows::table::{
     FLOW_KIND, FlowRow, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
 };
 use tidemill_types::{
-    FlowId, Scope, TenantId,
+    FlowId, Scope, TenantId, Timestamp,
     environment::qualified,
     flow::{FlowDocument, FlowNode},
-    limits::{BATCH_ROWS_MAX, RESOURCES_DELETED_MAX},
+    limits::BATCH_ROWS_MAX,
 };
 
 use super::{Catalog, resource::user_name};
 use crate::{
     DecideError, Rejection,
     owners::require_in,
-    resource::{self, Resources, alert_that_starts, refusal_of_code},
+    resource::{self, Resources, alerts_that_start, micros, refusal_of_code},
     write_buffer::{Damage, Rows},
 };
 
@@ -153,11 +153,14 @@ impl Catalog {
         Ok(())
     }
 
-    /// Rejects the deletion or a new name of a private flow while an alert or a running version names it. Anybody could take
-    /// the free name, get their notices, calls and signals, and choose the results.
+    /// Rejects the deletion or a new name of a private flow while an alert or a running version can reach it. Anybody could
+    /// take the free name, get their notices, calls and signals, and choose the results.
+    ///
+    /// The flow does not exist for other alerts and callers. If they counted, any developer could block its owners.
     pub(super) fn require_unused_name(
         &self,
         scope: &Scope,
+        id: FlowId,
         row: &FlowRow,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
@@ -165,12 +168,40 @@ impl Catalog {
             return Ok(());
         }
         let resources = Resources::new(row.tenant, &self.writes, rows);
-        let mut user = alert_that_starts(&row.name, resources)?;
-        for caller in resources.users_of(&name_of_flow(&row.name), RESOURCES_DELETED_MAX)? {
+        let reaches = |environment: &str, account: &str, others: &[String], since: Timestamp| {
+            let mut is_open = row.deployment_in(id, environment).is_some();
+            for name in others.iter().map(String::as_str).chain([account]) {
+                is_open = is_open
+                    && row.owners.accounts.iter().any(|owner| owner == name)
+                    && self.exists_since(row.tenant, name, since, rows)?;
+            }
+            Ok::<_, Damage>(is_open)
+        };
+        let mut user = None;
+        for alert in alerts_that_start(&row.name, resources)? {
+            let environment = resources.environment_of(&alert.name)?;
+            let since = alert.updated_at.as_ref().map(micros).unwrap_or_default();
+            if reaches(environment, &alert.updated_by, &[], since)? {
+                user = Some(resource::id::<Alert>(&alert.name));
+                break;
+            }
+        }
+        // With a limit, callers that do not count could hide one that does.
+        for caller in resources.users_of(&name_of_flow(&row.name), usize::MAX)? {
             // A leader with an older release leaves these references behind when it stops a flow.
             let found = resources.flow(&caller.name)?;
-            let deployment = resources.deployment(found.and_then(|it| it.deployment_id()))?;
-            if deployment.version > 0 {
+            let it = resources.deployment(found.and_then(|it| it.deployment_id()))?;
+            let runs_for = |version: u32, account: &str, others: &[String]| {
+                let is_open = reaches(&it.environment, account, others, it.updated_at)?;
+                Ok::<_, Damage>(version > 0 && is_open)
+            };
+            if runs_for(it.version, &it.started_by, &it.co_starters)?
+                || runs_for(
+                    it.previous,
+                    &it.previous_started_by,
+                    &it.previous_co_starters,
+                )?
+            {
                 user = Some(caller);
                 break;
             }

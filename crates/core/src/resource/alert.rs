@@ -2,10 +2,10 @@
 
 use tidemill_api::{
     Kind as _,
-    v1::{Alert, resource::Spec},
+    v1::{self, Alert, resource::Spec},
 };
 use tidemill_flow::code;
-use tidemill_rows::table::{AlertRow, ResourceId, resources_prefix};
+use tidemill_rows::table::{AlertRow, resources_prefix};
 use tidemill_types::{
     TenantId, Timestamp,
     duration::FlowDuration,
@@ -16,7 +16,7 @@ use tidemill_types::{
     scope::account,
 };
 
-use super::{Change, Problems, Resource, Resources, from_row, id};
+use super::{Change, Problems, Resource, Resources, from_row};
 use crate::{DecideError, Rejection, write_buffer::Damage};
 
 const START: &str = "executions.start";
@@ -98,19 +98,20 @@ impl Resource for Alert {
     }
 }
 
-/// Returns an alert, in any environment, that sends its notices to the flow with this name.
-pub(crate) fn alert_that_starts(
+/// Returns the alerts, in all environments, that send their notices to the flow with this name.
+pub(crate) fn alerts_that_start(
     flow: &str,
     resources: Resources<'_>,
-) -> Result<Option<ResourceId>, Damage> {
+) -> Result<Vec<v1::Resource>, Damage> {
     let prefix = resources_prefix(resources.tenant(), Alert::INFO.number);
+    let mut alerts = Vec::new();
     for (_, value) in resources.scan(&prefix, usize::MAX)? {
         let stored = from_row(value)?;
         if matches!(&stored.spec, Some(Spec::Alert(alert)) if alert.start == flow) {
-            return Ok(Some(id::<Alert>(&stored.name)));
+            alerts.push(stored);
         }
     }
-    Ok(None)
+    Ok(alerts)
 }
 
 /// Returns an alert as partitions keep it. `actor` has applied it.

@@ -314,13 +314,33 @@ fn private_flow_keeps_its_name_while_a_running_version_or_an_alert_names_it() {
     assert_kept(&mut bench, "notify", "alert \"all\"");
 
     bench
-        .deploy_orders_as("ada", &start("@staging", 2))
+        .deploy_orders_as("ada", &start("", 2))
         .expect("started");
-    assert_kept(&mut bench, "payroll", "flow \"orders@staging\"");
+    assert_kept(&mut bench, "payroll", "flow \"orders\"");
     bench
-        .deploy_orders_as("ada", &start("@staging", 1))
+        .deploy_orders_as("ada", &start("", 1))
         .expect("started");
     delete(&mut bench, "payroll").expect("only the draft calls it");
+}
+
+#[test]
+fn callers_and_alerts_that_cannot_reach_a_private_flow_do_not_keep_its_name() {
+    // Bob is no owner, and `payroll` has no deployment in `staging`.
+    for (activator, environment) in [("bob", ""), ("ada", "@staging")] {
+        let mut bench = Bench::with_call_in_version_2();
+        let started = bench.deploy_orders_as(activator, &start(environment, 2));
+        started.expect("started");
+        bench.apply_alert_as("bob");
+        for name in ["payroll", "notify"] {
+            bench.add_private_flow(name, "ada");
+            let delete = CatalogCommand::Delete {
+                scope: user("ada"),
+                flow: name.into(),
+                request_id: bench.request(),
+            };
+            bench.ask(delete).expect("nothing reaches it");
+        }
+    }
 }
 
 #[test]
