@@ -40,6 +40,13 @@ test('stopped flow does not get a version that was taken back', () => {
   expect(suggested(flowWith(8, 8, 0, [8]), 'default')).toBe(7)
 })
 
+test('stopped flow gets the version that ran last, also if others have published or tried many since', () => {
+  const flow = flowWith(500, 499, 0)
+  for (const deployment of flow.deployments) deployment.lastActiveVersion = deployment.version || 1
+  expect([suggested(flow, 'default'), suggested(flow, 'staging')]).toEqual([1, 500])
+  expect(choicesOf(flow, 'default').at(-1)?.label).toBe('Version 1, ran last')
+})
+
 test('note of the server has the local time', () => {
   const at = new Date(2027, 2, 24, 2, 30)
   expect(sentence(`the schedule runs first at ${at.toISOString()}`, +at)).toBe('The schedule runs first at 02:30.')

@@ -5,7 +5,7 @@ import { DEFAULT, deploymentIn } from '../../lib/environment'
 import { moment } from '../../lib/time'
 import type { State } from '../../ui/state'
 
-/** The dialog offers this number of the newest versions, and all that are active somewhere. */
+/** The dialog offers this number of the newest versions, all that are active somewhere, and the one that ran last. */
 const VERSIONS_MAX = 100
 
 /** Sorts environments as a version passes them: `default` comes last. */
@@ -32,6 +32,12 @@ export interface Choice {
   label: string
 }
 
+/** Returns the version that ran last in an environment in which the flow is stopped, and otherwise 0. */
+function stoppedVersion(flow: Flow, environment: string): number {
+  const deployment = deploymentIn(flow, environment)
+  return deployment?.version === 0 ? deployment.lastActiveVersion : 0
+}
+
 /** Returns the versions that can be deployed to an environment, the newest first. */
 export function choicesOf(flow: Flow, environment: string): Choice[] {
   const active = flow.deployments.filter(({ status }) => status === FlowStatus.ACTIVE)
@@ -39,7 +45,9 @@ export function choicesOf(flow: Flow, environment: string): Choice[] {
     { length: Math.min(flow.latestVersion, VERSIONS_MAX) },
     (_, age) => flow.latestVersion - age,
   )
-  const versions = [...new Set([...newest, ...active.map(({ version }) => version)])].sort((a, b) => b - a)
+  const last = stoppedVersion(flow, environment)
+  const used = [last, ...active.map(({ version }) => version)].filter((version) => version > 0)
+  const versions = [...new Set([...newest, ...used])].sort((a, b) => b - a)
   const takenBack = deploymentIn(flow, environment)?.takenBack ?? []
   return versions.map((version) => {
     const places = active.filter((each) => each.version === version).map((each) => each.environment)
@@ -48,6 +56,7 @@ export function choicesOf(flow: Flow, environment: string): Choice[] {
       `Version ${version}`,
       version === flow.latestVersion && 'the newest',
       places.length > 0 && `active in ${places.join(' and ')}`,
+      version === last && 'ran last',
       isTakenBack && 'taken back',
     ]
     const from = places.find((name) => name !== environment) ?? ''
@@ -56,15 +65,17 @@ export function choicesOf(flow: Flow, environment: string): Choice[] {
 }
 
 /**
- * Returns the version with which the dialog opens. `default` gets a version that is active elsewhere, because somebody has
+ * Returns the version with which the dialog opens. A stopped flow gets the version that ran last, because others may
+ * have published the later ones. Otherwise, `default` gets a version that is active elsewhere, because somebody has
  * tried that one. The others get the newest. An inactive flow does not get a version that was taken back.
  */
 export function suggested(flow: Flow, environment: string): number {
   const all = choicesOf(flow, environment)
   const active = deploymentIn(flow, environment)?.version ?? 0
   const good = active > 0 ? all : all.filter(({ isTakenBack }) => !isTakenBack)
+  const resumed = good.find(({ version }) => version === stoppedVersion(flow, environment))
   const tried = environment === DEFAULT ? good.find(({ from, version }) => from && version >= active) : undefined
-  return (tried ?? good.at(0) ?? all.at(0))?.version ?? 0
+  return (resumed ?? tried ?? good.at(0) ?? all.at(0))?.version ?? 0
 }
 
 /** Returns a note of the server's check as a sentence, with its time in the browser's time zone. */
