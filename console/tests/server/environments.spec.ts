@@ -93,7 +93,8 @@ test.describe('with a login', () => {
 
     const confirm = page.getByRole('dialog').getByRole('button', { name: 'Deploy', exact: true })
     for (const path of ['flows/orders', 'flows/orders/versions?version=1']) {
-      await page.goto(path)
+      // The invitation has another host than the other addresses, and the login holds only there.
+      await page.goto(new URL(`/console/${path}`, page.url()).href)
       if (path.includes('versions')) await expect(page.getByText('This is the first version.')).toBeVisible()
       await button(page, 'Deploy').last().click()
       await confirm.click()
