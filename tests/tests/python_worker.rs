@@ -284,6 +284,7 @@ async fn worker_connects_to_its_node_with_a_certificate_and_a_token() -> Result<
         owners: vec![FlowOwner {
             r#type: "user".to_owned(),
             name: "ada".to_owned(),
+            confirmation: String::new(),
         }],
         ..ApplyFlowRequest::default()
     };

@@ -298,6 +298,14 @@ impl Table {
         Some((tenant, name.clone()))
     }
 
+    /// Returns the id that the caller has at the provider of single sign-on. Searches all people of the tenant.
+    pub fn subject_of(&self, scope: &Scope) -> Option<&str> {
+        let name = scope.actor.strip_prefix(USER)?;
+        let people = &self.tenants.get(&scope.tenant)?.people;
+        let ((_, subject), _) = people.iter().find(|(_, user)| *user == name)?;
+        Some(subject.as_str())
+    }
+
     /// Returns the name with which a user logs in. It is the reverse of [`tenant_and_user`](Self::tenant_and_user).
     pub fn login_name(&self, tenant: TenantId, user: &str) -> String {
         if self.tenant_and_user(user) == (tenant, user) {

@@ -126,7 +126,7 @@ const IDS: [&str; 2] = ["execution_id", "task_id"];
 /// belongs in [`EXEMPT`] with its message.
 const UNRELATED: &str = "\
     access_key_id attachments authorization_url base_url ca calm certificate checkpoint client_auth client_id \
-    client_secret code component components description detail display_name endpoint error_code expression \
+    client_secret code component components confirmation description detail display_name endpoint error_code expression \
     fail_after failed_at failed_node fault file function grant group grpc headers holds host host_key http \
     idempotency_header idempotency_table idempotency_time in instance invitation issuer keep key kind \
     label_contains labels last_error last_four log login machine message method networks node page_token \

@@ -37,6 +37,7 @@ fn owner(kind: &str, name: &str) -> FlowOwner {
     FlowOwner {
         r#type: kind.to_owned(),
         name: name.to_owned(),
+        confirmation: String::new(),
     }
 }
 

@@ -6,8 +6,9 @@ import { freeAlertLabel, notifier } from './alerts'
 const ADA = { type: 'user', id: 'ada' }
 
 test('flow for the notices of a private flow has the same owners', () => {
-  const flow = create(FlowSchema, { owners: [ADA, { type: 'user', id: 'bob' }] })
-  expect(notifier(flow, 'payroll-alert', 'chat').owners).toEqual(flow.owners)
+  const flow = create(FlowSchema, { id: 'flw_1', owners: [ADA, { type: 'user', id: 'bob' }] })
+  const confirmed = flow.owners.map((owner) => ({ ...owner, confirmation: 'flw_1' }))
+  expect(notifier(flow, 'payroll-alert', 'chat').owners).toEqual(confirmed)
 })
 
 test('flow for the notices has the default owners if the tenant owns the watched flow', () => {

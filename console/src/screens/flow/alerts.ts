@@ -24,7 +24,7 @@ export function watches({ flows, start }: Pick<Alert, 'flows' | 'start'>, flow: 
  * Returns the flow that passes notices on: by mail, or without recipients to the incoming webhook of a chat. Notices name
  * the watched flow and its nodes, so the new flow is as private as that one.
  */
-export function notifier(watched: Pick<Flow, 'owners'>, name: string, connection: string, to?: string[]) {
+export function notifier(watched: Flow, name: string, connection: string, to?: string[]) {
   const node = to
     ? { componentId: 'mail', function: 'send', fields: { to, subject: '{% subject %}', text: '{% text %}' } }
     : { componentId: 'http', function: 'request', fields: { method: 'POST', body: { text: '{% text %}' } } }

@@ -1,6 +1,8 @@
 //! `ChangeOwners`: says who sees a flow. The home partition of the flow stores the owners too, because it decides about
 //! executions. The catalog notifies it until it has answered.
 
+mod confirm;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -64,6 +66,7 @@ impl Catalog {
         if owners.is_private && !before.is_private {
             require_named(scope, &owners, add)?;
         }
+        self.require_confirmed(scope, ("add", &**add), [&before, &owners], rows)?;
         let changed = owners != row.owners;
         if changed {
             self.set_owners(scope, id, row, owners, request_id, rows)?;
@@ -90,11 +93,13 @@ impl Catalog {
         let removed = accounts.chain(tenant).map(|(kind, name)| FlowOwner {
             r#type: kind.to_owned(),
             name: name.to_owned(),
+            confirmation: String::new(),
         });
         let removed: Vec<FlowOwner> = removed.filter(|owner| !given.contains(owner)).collect();
         let after = (("owners", given), removed.as_slice());
         let owners = self.owners_after(scope.tenant, &row.creator, &before, after, rows)?;
         self.check_removal(scope, (id, row), &before, &owners, rows)?;
+        self.require_confirmed(scope, ("owners", given), [&before, &owners], rows)?;
         Ok(owners)
     }
 
@@ -161,6 +166,7 @@ impl Catalog {
             let reason = "must include you or the tenant";
             return Err(Rejection::invalid("owners", reason).into());
         }
+        self.require_confirmed(scope, ("owners", given), [&nobody, &owners], rows)?;
         Ok(owners)
     }
 
@@ -175,8 +181,8 @@ impl Catalog {
         if given.is_empty() {
             return Ok(());
         }
-        let given = given.iter().map(|owner| account_of("owners", owner));
-        let given = given.collect::<Result<BTreeSet<_>, _>>()?;
+        let named = given.iter().map(|owner| account_of("owners", owner));
+        let named = named.collect::<Result<BTreeSet<_>, _>>()?;
         let owners = self.existing_owners(row, rows)?;
         // Somebody may have prepared the flow and given it away, while code of theirs still waits for its secrets.
         if owners.is_private && row.creator.is_empty() && scope.is_account() {
@@ -188,7 +194,7 @@ impl Catalog {
             return Err(Rejection::invalid("owners", reason).into());
         }
         let tenant = (!owners.is_private).then_some(None);
-        if given
+        if named
             == owners
                 .accounts
                 .into_iter()
@@ -196,7 +202,8 @@ impl Catalog {
                 .chain(tenant)
                 .collect()
         {
-            return Ok(());
+            // A namesake may have created the flow first.
+            return self.require_confirmed(scope, ("owners", given), [&row.owners; 2], rows);
         }
         let reason = format!(
             "the flow {:?} exists with other owners: show or change them with `tidemill flow owners`, name none to keep them, or \
@@ -259,7 +266,7 @@ impl Catalog {
                 .into());
             }
             if self.created_at(tenant, &account, rows)?.is_none() {
-                let FlowOwner { r#type: kind, name } = owner;
+                let (kind, name) = (&owner.r#type, &owner.name);
                 let reason = format!("there is no {kind} {name:?}");
                 return Err(Rejection::invalid(field, reason).into());
             }

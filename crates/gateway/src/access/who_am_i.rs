@@ -23,7 +23,9 @@ impl Handle for WhoAmIRequest {
             environment: environment::shown(name).to_owned(),
             permissions: permissions.names().map(str::to_owned).collect(),
         });
+        let subject = access.table().subject_of(&caller.scope).map(str::to_owned);
         Ok(WhoAmIResponse {
+            subject: subject.unwrap_or_default(),
             environments: environments.collect(),
             principal: caller.scope.actor.to_string(),
             tenant: access.table().tenant_name(caller.scope.tenant),

@@ -115,7 +115,10 @@ fn read(caller: &Caller, given: &Value) -> Option<FlowOwner> {
     };
     let table = caller.gateway.node.access.table();
     let exists = table.has_account(caller.scope.tenant, &name);
-    owner_of_name(&name).filter(|_| exists)
+    let mut found = owner_of_name(&name).filter(|_| exists)?;
+    let confirmation = given["confirmation"].as_str().unwrap_or_default();
+    confirmation.clone_into(&mut found.confirmation);
+    Some(found)
 }
 
 /// Returns the account with this name in the journal, such as `user:ada`. Returns `None` for callers without an account.
@@ -127,6 +130,7 @@ fn owner(kind: &str, name: &str) -> FlowOwner {
     FlowOwner {
         r#type: kind.to_owned(),
         name: name.to_owned(),
+        confirmation: String::new(),
     }
 }
 

@@ -147,6 +147,7 @@ pub fn flow_owners(owners: &FlowOwners) -> Vec<v1::FlowOwner> {
     let all = accounts.chain(tenant).map(|(kind, name)| v1::FlowOwner {
         r#type: kind.to_owned(),
         name: name.to_owned(),
+        confirmation: String::new(),
     });
     all.collect()
 }

@@ -42,6 +42,7 @@ pub fn owners(random: &mut Random) -> [Vec<FlowOwner>; 2] {
         let owner = |(kind, name): (&str, String)| FlowOwner {
             r#type: kind.into(),
             name,
+            confirmation: String::new(),
         };
         chosen.map(owner).collect()
     };

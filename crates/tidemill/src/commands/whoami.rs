@@ -7,6 +7,7 @@ use serde_json::json;
 use tidemill_sdk::api::WhoAmIRequest;
 
 use crate::{
+    commands::flow::owners::BEFORE_ID,
     context::Context,
     failure::Failure,
     table::details,
@@ -28,9 +29,12 @@ impl Whoami {
         let environments: BTreeMap<_, _> = environments
             .map(|one| (&one.environment, &one.permissions))
             .collect();
+        let as_owner = (!caller.subject.is_empty())
+            .then(|| format!("{}{BEFORE_ID}{}", caller.principal, caller.subject));
         if output.is_json() {
             return output.document(&json!({
                 "principal": caller.principal,
+                "as_owner": as_owner,
                 "tenant": caller.tenant,
                 "permissions": caller.permissions,
                 "environments": environments,
@@ -52,6 +56,9 @@ impl Whoami {
             ("token expires (UTC)", short_time(expires_at).into()),
             ("permissions", caller.permissions.join(", ").into()),
         ];
+        if let Some(as_owner) = as_owner {
+            lines.insert(1, ("as an owner", as_owner.into()));
+        }
         for (name, permissions) in environments {
             lines.push((
                 "only in",

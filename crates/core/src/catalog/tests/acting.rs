@@ -232,6 +232,7 @@ fn push_keeps_the_earlier_starter_of_a_call_whose_flow_is_still_public() {
         remove: vec![FlowOwner {
             r#type: "tenant".into(),
             name: String::new(),
+            confirmation: String::new(),
         }],
         request_id: bench.request(),
     };
@@ -366,6 +367,7 @@ fn pipeline_does_not_first_start_a_flow_that_a_developer_in_staging_has_hidden()
         owners: Vec::from(["ada", "bob"].map(|name| FlowOwner {
             r#type: "user".into(),
             name: name.into(),
+            confirmation: String::new(),
         })),
         no_start: true,
         ..PushCodeRequest::default()

@@ -1,5 +1,7 @@
 //! Tests of the owners of flows.
 
+mod namesakes;
+
 use bytes::Bytes;
 use tidemill_api::v1::{
     ApplyResourceRequest, ChangeFlowOwnersRequest, DeleteResourceRequest, FlowOwner, Resource,
@@ -24,10 +26,12 @@ fn developer(name: &str) -> Scope {
 
 /// Returns an owner from its text: `user:ada` or `tenant`.
 fn owner(text: &str) -> FlowOwner {
+    let (text, confirmation) = text.split_once(",id=").unwrap_or((text, ""));
     let (kind, name) = account(text).unwrap_or((text, ""));
     FlowOwner {
         r#type: kind.into(),
         name: name.into(),
+        confirmation: confirmation.into(),
     }
 }
 

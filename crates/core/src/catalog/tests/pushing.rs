@@ -239,6 +239,7 @@ fn rejected_push_leaves_nothing_behind_and_names_the_field() {
                 r.owners = vec![tidemill_api::v1::FlowOwner {
                     r#type: "user".into(),
                     name: "nobody".into(),
+                    confirmation: String::new(),
                 }];
             }),
         ),

@@ -10,6 +10,9 @@ use crate::{context::Context, failure::Failure, table::printable, views::owners}
 
 const TENANT: &str = "tenant";
 
+/// Stands between the name of an owner and the id that confirms the person.
+pub const BEFORE_ID: &str = ",id=";
+
 /// Show who owns a flow, or change it. Only its owners see a flow, so it is private without the owner `tenant`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -30,8 +33,10 @@ pub struct Owners {
     request: RequestId,
 }
 
-/// Parses an owner, such as `user:ada`.
+/// Parses an owner, such as `user:ada` or `user:ada,id=4711`.
 pub fn owner(text: &str) -> Result<FlowOwner, String> {
+    // The first one counts, so that nobody gains from a name that contains the id of a colleague.
+    let (text, confirmation) = text.split_once(BEFORE_ID).unwrap_or((text, ""));
     let (kind, name) = match account(text) {
         Some((kind, name)) if !name.is_empty() => (kind, name),
         None if text == TENANT => (TENANT, ""),
@@ -40,6 +45,7 @@ pub fn owner(text: &str) -> Result<FlowOwner, String> {
     Ok(FlowOwner {
         r#type: kind.to_owned(),
         name: name.to_owned(),
+        confirmation: confirmation.to_owned(),
     })
 }
 
@@ -87,6 +93,8 @@ mod tests {
             let owner = owner(text).expect(text);
             assert_eq!(owners(&[owner]), [text]);
         }
+        let ada = owner("user:ada,id=1,id=2").expect("an owner");
+        assert_eq!((&*ada.name, &*ada.confirmation), ("ada", "1,id=2"));
         for wrong in ["", "ada", "user:", "role:admin", "tenant:acme"] {
             assert!(owner(wrong).is_err(), "{wrong}");
         }

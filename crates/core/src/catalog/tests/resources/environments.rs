@@ -235,6 +235,7 @@ fn new_owners_reach_all_deployments() {
     let owner = |kind: &str, name: &str| FlowOwner {
         r#type: kind.into(),
         name: name.into(),
+        confirmation: String::new(),
     };
     let request = ChangeFlowOwnersRequest {
         flow: "orders".into(),
@@ -415,6 +416,7 @@ fn creator_with_a_grant_for_staging_cannot_hide_what_runs_in_default() {
         remove: vec![FlowOwner {
             r#type: "tenant".into(),
             name: String::new(),
+            confirmation: String::new(),
         }],
         request_id: "private".into(),
     };
