@@ -693,7 +693,7 @@ impl Partition {
         }
     }
 
-    /// Adds a journal record about an execution.
+    /// Adds a journal record about an execution. Replaces the hash of a message by its keyed hash.
     fn record_execution(&mut self, id: ExecutionId, record: NewRecord<'_>) {
         let row = &self.executions[id].row;
         self.writes.record(&NewRecord {
@@ -701,20 +701,23 @@ impl Partition {
             flow: Some(row.flow),
             execution: Some(id),
             version: row.version,
+            payload_hash: record.payload_hash.and_then(|hash| row.keyed_hash(hash)),
             ..record
         });
     }
 
-    /// Adds a journal record about a step.
+    /// Adds a journal record about a step. Replaces the hash of a message by its keyed hash.
     /// It omits the flow and the version, which are in the execution's first record.
     fn record_step(&mut self, id: StepId, record: NewRecord<'_>) {
         let (execution, step) = self.executions.step(id);
+        let row = &execution.row;
         self.writes.record(&NewRecord {
-            tenant: execution.row.tenant,
+            tenant: row.tenant,
             execution: Some(id.execution),
             step: id.step + 1,
             attempt: step.attempt,
             node: &execution.node(step.node).id,
+            payload_hash: record.payload_hash.and_then(|hash| row.keyed_hash(hash)),
             ..record
         });
     }

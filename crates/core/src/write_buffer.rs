@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use thiserror::Error;
 use tidemill_rows::{
-    BatchWriter, Change, EncodedBatch, Epoch, Key, RowError, Stored,
+    BatchWriter, Change, EncodedBatch, Epoch, Key, RowError, Salt, Stored,
     journal::{
         JournalEntry, JournalHead, JournalRecord, NewRecord, SaltSeed, Salts, hashed_request_id,
         journal_key, kind,
@@ -141,6 +141,7 @@ pub struct WriteBuffer {
     /// The latest time from which the partition was set back.
     set_back_from: Option<Timestamp>,
     salts: Salts,
+    execution_secrets: Salts,
     node_time: Option<Timestamp>,
     head: JournalHead,
     /// The end of the journal before the next batch.
@@ -199,6 +200,7 @@ impl WriteBuffer {
             now,
             set_back_from,
             salts: Salts::new(salts, partition),
+            execution_secrets: Salts::for_executions(salts, partition),
             node_time: None,
             head,
             head_before: head,
@@ -369,6 +371,11 @@ impl WriteBuffer {
         }
         self.bytes += from.len() + to.len();
         self.ranges.push((from, to));
+    }
+
+    /// Returns the secret for a new execution. It changes with each record, so the caller must record the start next.
+    pub fn execution_secret(&mut self) -> Salt {
+        self.execution_secrets.of(self.head.seq + 1)
     }
 
     /// Appends a record to the journal. It gets only the hash of a client's request id, because auditors must not be able

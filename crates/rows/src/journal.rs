@@ -44,7 +44,7 @@ stored! {
         node: String = 11,
         /// Flow version.
         version: u32 = 12,
-        /// SHA-256 of the message or document.
+        /// SHA-256 of a document, or the [keyed hash](crate::table::ExecutionRow::keyed_hash) of a message.
         payload_hash: Option<Hash> = 13,
         /// Error code or reason.
         detail: String = 14,
@@ -208,9 +208,9 @@ pub mod kind {
     pub const STEP_CANCELLED: &str = "step.cancelled";
     /// A dead step runs again.
     pub const STEP_REDRIVEN: &str = "step.redriven";
-    /// Somebody has given a dead step other data. `payload_hash` is the hash of its new message.
+    /// Somebody has given a dead step other data. `payload_hash` is the keyed hash of its new message.
     pub const STEP_INPUT_REPLACED: &str = "step.input_replaced";
-    /// Somebody has skipped a dead step. `payload_hash` is the hash of its result, if it has got one.
+    /// Somebody has skipped a dead step. `payload_hash` is the keyed hash of its result, if it has got one.
     pub const STEP_SKIPPED: &str = "step.skipped";
     /// The delay before a retry or a rebound is over.
     pub const STEP_RESUMED: &str = "step.resumed";
@@ -300,6 +300,15 @@ impl Salts {
         Self(stream)
     }
 
+    /// Derives the secrets of a partition's executions. They come from a stream that no partition has for its records, so
+    /// the salts in the journal reveal nothing about them.
+    #[must_use]
+    pub fn for_executions(seed: SaltSeed, partition: PartitionId) -> Self {
+        let mut stream = ChaCha20Rng::from_seed(seed.0);
+        stream.set_stream((1 << 32) + u64::from(partition.0));
+        Self(stream)
+    }
+
     /// Returns the salt of the record with this number. The salts of other records reveal nothing about it.
     pub fn of(&mut self, seq: u64) -> Salt {
         let word = u128::from(seq) * (size_of::<Salt>() / size_of::<u32>()) as u128;
@@ -342,7 +351,7 @@ pub struct NewRecord<'a> {
     pub node: &'a str,
     /// Flow version.
     pub version: u32,
-    /// SHA-256 of the message or document.
+    /// See [`JournalRecord::payload_hash`].
     pub payload_hash: Option<Hash>,
     /// Error code or reason.
     pub detail: &'a str,

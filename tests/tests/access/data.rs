@@ -11,7 +11,7 @@ use tidemill_sdk::{
     },
 };
 use tidemill_tests::{Api, Chain, Reaction};
-use tidemill_types::{StepId, TaskId, Timestamp};
+use tidemill_types::{ExecutionId, StepId, TaskId, Timestamp};
 
 use super::{
     approvals::waiting_step,
@@ -316,5 +316,52 @@ async fn auditor_exports_and_verifies_the_journal() -> Result<()> {
     run(&["journal", "verify", &file]).await?;
     let said = run(&["journal", "verify"]).await?;
     ensure!(said.contains("only node "), "{said}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_reader_of_data_gets_the_secret_that_proves_a_message() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let document = "{name: pay, graph: {nodes: [{id: a, componentId: log, function: write}]}}";
+    guarded.admin.apply_and_start(document).await?;
+    // The length of this message needs two bytes.
+    let data = json!({ "customer": CANARY.repeat(20) });
+    let id = guarded.admin.start("pay", &data).await?.execution_id;
+    let cli = guarded.cluster.cli();
+    let secret_for = async |token: &str| {
+        let output = cli
+            .command(&["execution", "get", &id, "--output", "json"])
+            .env("TIDEMILL_TOKEN", token)
+            .output()
+            .await?;
+        ensure!(output.status.success(), "{output:?}");
+        let shown: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        Ok(shown["journal_secret"].as_str().map(str::to_owned))
+    };
+    let viewer = guarded.user("bob", "viewer").await?;
+    ensure!(secret_for(&viewer).await?.is_none());
+    let permissions = vec!["executions.read", "executions.data"];
+    let reader = guarded.limited("reader", permissions).await?;
+    let secret = secret_for(&reader).await?.context("no secret")?;
+
+    let page = include_str!("../../../docs/journal.md");
+    let program = page.split("```python\n").nth(2).context("no program")?;
+    let program = program.split_once("```").context("no end")?.0;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(file.path(), data.to_string())?;
+    let output = std::process::Command::new("python3")
+        .args(["-c", program, &secret])
+        .arg(file.path())
+        .output()?;
+    let partition = id.parse::<ExecutionId>()?.partition().0.into();
+    let record = until("the journal has the start", async || {
+        let chain = Chain::read(&guarded.admin, partition).await.ok()?;
+        let mut records = chain.records.into_iter();
+        records.find(|record| record.kind == "execution.started")
+    })
+    .await?;
+    let hash = data_encoding::HEXLOWER.encode(&record.payload_hash);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    ensure!(printed.trim() == hash, "{hash}: {output:?}");
     Ok(())
 }

@@ -25,7 +25,7 @@
       ['Attempt', record.attempt ? `${record.attempt}` : ''],
       ['Detail', record.detail],
       ['Number', record.number ? `${record.number}` : ''],
-      ['SHA-256 of the data', hex(record.payloadHash)],
+      ['Hash of the data', hex(record.payloadHash)],
       ['Hash in the chain', hex(hash)],
     ].filter(([, value]) => value),
   )

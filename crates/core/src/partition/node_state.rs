@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tidemill_flow::RetryPolicy;
 use tidemill_rows::{
     Hash, Stored,
-    journal::{NewRecord, kind, payload_hash},
+    journal::{NewRecord, kind},
     table::{ArmedFlowRow, NodeStateRow, armed_flow_key, node_state_key, node_state_request_key},
 };
 use tidemill_types::{
@@ -190,13 +190,13 @@ impl Partition {
             }
             _ => {}
         }
+        // The record has no hash of the place: without the secret of an execution, its readers could guess the place.
         self.writes.record(&NewRecord {
             tenant: scope.tenant,
             flow: Some(flow),
             version,
             node: &node,
             request_id: &request_id,
-            payload_hash: Some(payload_hash(&place)),
             ..NewRecord::of(kind::FLOW_PLACE_SET, &scope.actor)
         });
         for (key, state) in [

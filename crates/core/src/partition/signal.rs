@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use tidemill_rows::{
     Hash, Key, Stored as _,
-    journal::{NewRecord, kind, payload_hash},
+    journal::{NewRecord, kind},
     key::{after, after_prefix},
     table::{
         KEPT_REQUEST_BYTES, KeptSignalsRow, RequestRow, SignalKind, SignalPlace, SignalRow, Timer,
@@ -100,12 +100,12 @@ impl Partition {
             // However small the signal is, `output` or an error edge can copy the input of its step.
             return Err(Rejection::DiskFull(flow).into());
         }
+        // The record has no hash of the data: without the secret of an execution, its readers could guess the data.
         self.writes.record(&NewRecord {
             tenant: scope.tenant,
             flow: Some(flow),
             request_id: &request_id,
             detail: &name,
-            payload_hash: Some(payload_hash(&data)),
             ..NewRecord::of(kind::SIGNAL_SENT, &scope.actor)
         });
         let request = RequestRow {

@@ -322,6 +322,7 @@ impl Partition {
             environment: begin.environment,
             bytes: EXECUTION_BYTES + label.len() as u64,
             label,
+            journal_secret: Some(self.writes.execution_secret()),
             ..ExecutionRow::default()
         };
         let counted = Counted::new(id, &row);

@@ -66,9 +66,13 @@ impl Call for GetExecutionRequest {
             message = Some(first.ok_or_else(missing)?);
         }
         let copy = rows.replaced_by(id, &row)?;
+        // With the secret, a reader of the journal could guess the messages.
+        let sees_data = leader.scope.has_in(DATA, &row.environment);
+        let secret = row.journal_secret.filter(|_| sees_data);
         Ok(GetExecutionResponse {
             execution: Some(Execution {
                 flow_name: flow.name,
+                journal_secret: secret.map_or_else(Vec::new, |it| it.0.to_vec()).into(),
                 waits_behind: waits_behind(&own, id, &row)?,
                 replaced_by: copy.map_or_else(String::new, |copy| copy.to_string()),
                 ..read::execution(leader.scope, id, row)

@@ -153,6 +153,7 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         waits_for_turn: row.waits_for_turn(),
         waits_behind: Vec::new(),
         replaced_by: String::new(),
+        journal_secret: bytes::Bytes::new(),
         id: id.to_string(),
         flow_id: row.flow.to_string(),
         flow_version: published_version(row.version),

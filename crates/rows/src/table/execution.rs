@@ -173,6 +173,9 @@ stored! {
         armed_at: Option<Timestamp> = 32,
         /// The accounts that must own a called private flow, in addition to `account`.
         co_starters: Vec<String> = 33,
+        /// The key of the hashes of its messages in the journal, which must never contain it. An older leader may drop it:
+        /// then nobody can check those hashes, and later records have none.
+        journal_secret: Option<crate::Salt> = 34,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
         /// Index of the first flow node to which a called flow has returned items from `new`. Only alerts depend on it, so an
@@ -193,6 +196,16 @@ pub const EXECUTION_BYTES: u64 = 500;
 pub const STEP_BYTES: u64 = 200;
 
 impl ExecutionRow {
+    /// Returns the form of a message's hash in the journal: the SHA-256 of the execution's secret and that hash. With the
+    /// plain hash, readers of the journal could try all likely messages. Returns `None` if the execution has no secret.
+    #[must_use]
+    pub fn keyed_hash(&self, hash: Hash) -> Option<Hash> {
+        let mut bytes = [0; 48];
+        bytes[..16].copy_from_slice(&self.journal_secret?.0);
+        bytes[16..].copy_from_slice(&hash.0);
+        Some(Hash::of(&bytes))
+    }
+
     /// Returns whether the execution waits for its turn.
     #[must_use]
     pub fn waits_for_turn(&self) -> bool {

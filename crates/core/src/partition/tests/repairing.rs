@@ -61,6 +61,11 @@ fn record(bench: &Bench, kind: &str) -> (String, u32, Option<Hash>) {
     (record.actor, record.step - 1, record.payload_hash)
 }
 
+fn keyed_hash(bench: &Bench, id: ExecutionId, message: &Message) -> Hash {
+    let secret = bench.execution(id).journal_secret.expect("a secret");
+    payload_hash(&[&secret.0[..], &payload_hash(&message.to_bytes()).0].concat())
+}
+
 fn is_invalid(reply: Result<PartitionReply, Rejection>, words: &str) -> bool {
     matches!(&reply, Err(why @ Rejection::Invalid { .. }) if why.to_string().contains(words))
 }
@@ -87,11 +92,43 @@ fn step_runs_again_with_other_data_and_another_idempotency_key() {
         [bench.outputs(id, 0), bench.outputs(id, 1)],
         [[json!("wrong")], [json!(7)]]
     );
-    let hash = payload_hash(&with_header(json!(7)).to_bytes());
+    let hash = keyed_hash(&bench, id, &with_header(json!(7)));
     assert_eq!(
         record(&bench, "step.input_replaced"),
         ("user:ada".into(), 1, Some(hash))
     );
+}
+
+#[test]
+fn equal_messages_have_different_hashes_and_the_journal_lacks_the_secrets() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&chain(1));
+    let ids = [bench.start(flow, json!(7)), bench.start(flow, json!(7))];
+    let hashes = ids.map(|id| keyed_hash(&bench, id, &message(json!(7))));
+    assert_ne!(hashes[0], hashes[1]);
+    let secrets = ids.map(|id| bench.execution(id).journal_secret);
+    let mut recorded = Vec::new();
+    for record in bench.journal() {
+        assert!(!secrets.contains(&Some(record.salt)));
+        if record.kind == "execution.started" {
+            recorded.extend(record.payload_hash);
+        }
+    }
+    assert_eq!(recorded, hashes);
+}
+
+#[test]
+fn record_has_no_hash_when_an_older_leader_has_dropped_the_secret() {
+    let (mut bench, id, _) = failed(&chain(2));
+    let row = ExecutionRow {
+        journal_secret: None,
+        ..bench.execution(id)
+    };
+    let (key, value) = (execution_key(id), row.to_bytes());
+    bench.rows.apply(&[Mutation::Put { key, value }]);
+    bench.fail_over();
+    assert_eq!(bench.ask(repair(id, 1, data("7"))), ONE);
+    assert_eq!(record(&bench, "step.input_replaced").2, None);
 }
 
 #[test]
@@ -151,7 +188,7 @@ fn result_of_a_skipped_step_follows_its_edges() {
     bench.succeed(c.task, &[]);
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
     assert_eq!(bench.step_states(id)[1], StepState::Skipped);
-    let hash = payload_hash(&c.inputs[0].0.to_bytes());
+    let hash = keyed_hash(&bench, id, &c.inputs[0].0);
     assert_eq!(
         record(&bench, "step.skipped"),
         ("user:ada".into(), 1, Some(hash))

@@ -1,6 +1,7 @@
 //! `tidemill execution get`
 
 use clap::Args;
+use data_encoding::HEXLOWER;
 use tidemill_sdk::{
     Pages,
     api::{GetExecutionRequest, ListStepsRequest, Step, StepState},
@@ -28,6 +29,9 @@ impl Get {
         let run = context.send(request).await?.execution.unwrap_or_default();
         let output = &context.output;
         let (mut value, mut text) = (views::execution(&run), describe(&run, output.color));
+        if !run.journal_secret.is_empty() {
+            value["journal_secret"] = HEXLOWER.encode(&run.journal_secret).into();
+        }
         if run.steps_waiting > 0 {
             let count = WAITING_SHOWN_MAX.min(run.steps_waiting as usize);
             let steps = waiting_steps(context, &run.id, count).await?;
