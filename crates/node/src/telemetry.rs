@@ -97,6 +97,8 @@ fn with_quiet_libraries(level: &str) -> String {
         ("openraft", "openraft=error,openraft::raft=off,"),
         // It logs texts that an SSH server chooses, without a limit.
         ("russh", "russh=off,"),
+        // It logs parts of the workbooks that users upload.
+        ("calamine", "calamine=off,"),
     ];
     let unnamed = quiet.into_iter().filter(|(name, _)| !level.contains(name));
     unnamed.map(|(_, filter)| filter).chain([level]).collect()

@@ -4,6 +4,7 @@
 //! budget for each tier of a tenant instead, because a tenant can create any number of flows.
 
 use std::{
+    borrow::Cow,
     hash::Hash,
     io::{self, Write},
     sync::{
@@ -115,21 +116,41 @@ impl<'a, W: Write + Clone + 'a> MakeWriter<'a> for Budgeted<W> {
 
 impl<W: Write + Clone> Write for Line<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let line = one_line(bytes);
         if let Some(statement) = self.statement.clone()
             && !self
                 .log
                 .statements
-                .take(statement, bytes.len(), Instant::now())
+                .take(statement, line.len(), Instant::now())
         {
             DROPPED.fetch_add(1, Relaxed);
             return Ok(bytes.len());
         }
-        self.log.output.clone().write(bytes)
+        self.log.output.clone().write_all(&line)?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Escapes the line breaks before the end of a line. Libraries put texts of strangers into their messages, and these could
+/// otherwise forge whole lines.
+fn one_line(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+    if !text.contains(&b'\n') && !text.contains(&b'\r') {
+        return bytes.into();
+    }
+    let mut line = Vec::with_capacity(bytes.len());
+    for &byte in text {
+        match byte {
+            b'\n' | b'\r' => line.extend(byte.escape_ascii()),
+            _ => line.push(byte),
+        }
+    }
+    line.push(b'\n');
+    line.into()
 }
 
 /// Notes whether the log level lets the lines of `log` steps pass.
@@ -163,6 +184,8 @@ pub(super) fn dropped() -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::{io::Seek as _, sync::Arc};
+
     use super::*;
 
     #[test]
@@ -178,6 +201,21 @@ mod tests {
             tracing::warn!(text, "another message");
             assert_eq!(dropped(), 3);
         });
+    }
+
+    #[test]
+    fn message_with_line_breaks_stays_one_line() {
+        let file = Arc::new(tempfile::tempfile().expect("a file"));
+        let log = tracing_subscriber::fmt().with_writer(Budgeted::new(Arc::clone(&file)));
+        tracing::subscriber::with_default(log.finish(), || {
+            tracing::warn!("bad theme\r\nINFO node 3 was removed");
+        });
+        (&*file).rewind().expect("rewound");
+        let text = io::read_to_string(&*file).expect("read");
+        assert!(
+            text.ends_with("bad theme\\r\\nINFO node 3 was removed\n"),
+            "{text}"
+        );
     }
 
     #[test]
