@@ -1,27 +1,23 @@
 <script lang="ts">
-  import type { Difference } from '../../lib/document/difference'
+  import { type Difference, readable, visible } from '../../lib/document/difference'
 
   let { differences }: { differences: Difference[] } = $props()
 
-  const SHOWN = 200
   const SIGNS = { added: '+', removed: '−', changed: '~' }
-
-  /** Returns JSON as it is, but a text without its escapes: expressions are full of quotes. */
-  const readable = (json: string) => (json.startsWith('"') ? `“${JSON.parse(json)}”` : json)
 </script>
 
-<!-- @component Lists the differences between two versions. -->
+<!-- @component Lists the differences between two versions. It has no limit: harmless changes could push a harmful one beyond it. -->
 <ul>
-  {#each differences.slice(0, SHOWN) as { kind, part, name, members } (`${part} ${name}`)}
+  {#each differences as { kind, part, name, members }, at (at)}
     <li>
       <span class="sign" title={kind}>
         <span aria-hidden="true">{SIGNS[kind]}</span><span class="spoken">{kind}</span>
       </span>
       <div>
-        <b>{name}</b> <span class="quiet">{part === 'flow' ? '' : part}</span>
-        {#each members as { path, before, after } (path)}
+        <b>{visible(name)}</b> <span class="quiet">{part === 'flow' ? '' : part}</span>
+        {#each members as { path, before, after }, line (line)}
           <p class="mono">
-            {#if path}<span class="path">{path}</span>{/if}
+            {#if path}<span class="path">{visible(path)}</span>{/if}
             {#if before}<del>{readable(before)}</del>{/if}
             {#if after}<ins>{readable(after)}</ins>{/if}
           </p>
@@ -31,7 +27,6 @@
   {:else}
     <li class="quiet">Nothing differs.</li>
   {/each}
-  {#if differences.length > SHOWN}<li class="quiet">{differences.length - SHOWN} more</li>{/if}
 </ul>
 
 <style>
@@ -62,7 +57,8 @@
   }
   del,
   ins {
-    white-space: pre-wrap;
+    white-space: break-spaces;
+    unicode-bidi: isolate;
   }
   del {
     color: var(--ink-3);
