@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use tidemill_api::Kind as _;
 use tidemill_core::{Catalog, Rejection, command::CatalogCommand};
-use tidemill_flow::{Builtin, parse_value, schedule::Schedule};
+use tidemill_flow::{Builtin, canonical_json, parse_value, schedule::Schedule};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
@@ -118,6 +118,9 @@ async fn notes(
         let old = document(caller, flow, flow.active_version).await?;
         notes = caller.compute(|| Ok(differences(&old, &new))).await?;
         schedule_before = schedule_in(&old, &flow.environment);
+        if schedule.is_some() && schedule_before.is_some() && schedule != schedule_before {
+            notes.push("the schedule changes".to_owned());
+        }
     } else if last != 0 && last != version {
         // Others may have published versions since the stop.
         let old = document(caller, flow, last).await?;
@@ -147,6 +150,12 @@ async fn notes(
             .iter()
             .filter_map(FlowNode::connection_name)
             .collect();
+        if names.len() > NAMED_MAX {
+            let count = names.len();
+            notes.push(format!(
+                "only {NAMED_MAX} of {count} connections are compared"
+            ));
+        }
         for name in names.into_iter().take(NAMED_MAX) {
             notes.extend(
                 compare_connection(caller, name, [stored(&request.from), &flow.environment]).await,
@@ -222,8 +231,9 @@ async fn check_workers(
 fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     let [before, after] = [old, new].map(|document| {
         let nodes = document.graph.nodes.iter();
+        // Maps are equal in any order, but `xml` and forms are sent in the order of their keys. So texts are compared.
         nodes
-            .map(|node| (node.id.as_str(), node))
+            .map(|node| (node.id.as_str(), json!(node).to_string()))
             .collect::<BTreeMap<_, _>>()
     });
     let added = after.keys().filter(|id| !before.contains_key(*id));
@@ -240,6 +250,14 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
         if !ids.is_empty() {
             notes.push(format!("{what}: {}", listed(&ids)));
         }
+    }
+    let [order_before, order_after] = [old, new].map(|document| {
+        let ids = document.graph.nodes.iter().map(|node| node.id.as_str());
+        ids.filter(|id| before.contains_key(id) && after.contains_key(id))
+            .collect::<Vec<_>>()
+    });
+    if order_before != order_after {
+        notes.push("the order of the nodes changes".to_owned());
     }
     if old.graph.edges != new.graph.edges {
         notes.push("the edges change".to_owned());
@@ -262,7 +280,19 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     if !others.is_empty() {
         notes.push(format!("changed settings: {}", listed(&others)));
     }
+    // An empty list tells the reviewer that nothing differs, so it must not depend on the rules above.
+    if notes.is_empty() && without_schedule(old) != without_schedule(new) {
+        notes.push("the documents differ in another way: compare them".to_owned());
+    }
     notes
+}
+
+/// Returns a document as canonical JSON, without its schedule.
+fn without_schedule(document: &FlowDocument) -> String {
+    let mut document = document.clone();
+    document.cron = None;
+    document.trigger.schedule = None;
+    canonical_json(&document)
 }
 
 /// Names the fields in which two objects differ. Their values may be secret.
@@ -274,7 +304,10 @@ fn changed_fields<'a>(before: &'a Value, after: &'a Value) -> Vec<&'a str> {
     let names: BTreeSet<&str> = fields.map(|(name, _)| name.as_str()).collect();
     names
         .into_iter()
-        .filter(|name| before[name] != after[name])
+        .filter(|name| {
+            let [old, new] = [before, after].map(|object| object.get(*name).map(Value::to_string));
+            old != new
+        })
         .collect()
 }
 
@@ -343,6 +376,63 @@ async fn compare_connection(caller: &Caller, name: &str, environments: [&str; 2]
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plan_names_each_single_change_even_beside_another_one() {
+        let [a, b] =
+            ["a", "b"].map(|id| format!(r#"{{"id":"{id}","componentId":"c","function":"f"}}"#));
+        let [from_a, from_b] = ["a", "b"].map(|id| format!(r#"{{"source":"{id}","target":"h"}}"#));
+        let http = r#"{"id":"h","componentId":"http","function":"request","fields":{"xml":{"x":1,"y":9007199254740992}}}"#;
+        let text = format!(
+            r#"{{"input":{{"p":{{}},"q":{{}}}},"graph":{{"nodes":[{a},{b},{http}],"edges":[{from_a},{from_b}]}}}}"#
+        );
+        let read = |text: &str| {
+            let value: Value = serde_json::from_str(text).expect("JSON");
+            parse_value(&value).expect("valid")
+        };
+        let old = read(&text);
+        assert!(differences(&old, &old).is_empty());
+        for (from, to, note) in [
+            (
+                r#""x":1,"y":9007199254740992"#,
+                r#""y":9007199254740992,"x":1"#,
+                "changed nodes: h",
+            ),
+            ("992", "993", "changed nodes: h"),
+            (r#""x":1"#, r#""x":1,"z":null"#, "changed nodes: h"),
+            (
+                r#""p":{},"q":{}"#,
+                r#""q":{},"p":{}"#,
+                "changed settings: input",
+            ),
+            (
+                format!("{a},{b}").as_str(),
+                format!("{b},{a}").as_str(),
+                "the order of the nodes changes",
+            ),
+            (
+                format!("{from_a},{from_b}").as_str(),
+                format!("{from_b},{from_a}").as_str(),
+                "the edges change",
+            ),
+        ] {
+            let mut new = read(&text.replace(from, to));
+            assert_eq!(differences(&old, &new), [note]);
+            new.timeout = read(&text.replacen('{', r#"{"timeout":"1s","#, 1)).timeout;
+            let notes = differences(&old, &new);
+            assert!(
+                notes.iter().any(|found| found.starts_with(note)),
+                "{notes:?}"
+            );
+        }
+        // No rule describes a webhook that only spells out its defaults.
+        let mut new = old.clone();
+        new.trigger.webhook = old.webhook();
+        assert_eq!(
+            differences(&old, &new),
+            ["the documents differ in another way: compare them"]
+        );
+    }
 
     #[test]
     fn plan_names_changes_outside_the_graph() {
