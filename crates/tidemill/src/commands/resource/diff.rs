@@ -190,12 +190,28 @@ fn print(
     for Difference { pointer, old, new } in differences {
         for (sign, value, style) in [("-", old, Style::Red), ("+", new, Style::Green)] {
             if !value.is_null() {
-                let line = printable(&format!("{sign} {pointer}: {value}"));
+                let line = escaped(&format!("{sign} {pointer}: {value}"));
                 output.line(format!("  {}", style.paint(&line, output.color)))?;
             }
         }
     }
     Ok(())
+}
+
+/// Escapes invisible characters, so that two different values do not look the same.
+fn escaped(line: &str) -> String {
+    let mut shown = String::new();
+    for letter in line.chars() {
+        // Rust counts the fillers of Hangul as printable.
+        let is_filler = matches!(letter, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
+        let is_hidden = !letter.is_ascii() && letter.escape_debug().len() > 1;
+        if letter.is_control() || is_hidden || is_filler {
+            shown.extend(letter.escape_unicode());
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
 }
 
 /// Returns the document that the server has, if there is one with this name.
@@ -259,15 +275,69 @@ fn comparable(mut old: Resource, mut new: Resource) -> (Value, Value) {
 
 /// Compares two flows in canonical JSON. A null and the order of keys count, because a request may depend on them.
 fn compare_flows(old: &str, new: &str, differences: &mut Vec<Difference>) -> Result<(), Failure> {
-    compare("", &json_of(old)?, &json_of(new)?, differences);
+    let (before, after) = (json_of(old)?, json_of(new)?);
+    compare("", &before, &after, differences);
+    compare_shapes("", &before, &after, differences);
     if differences.is_empty() && old != new {
         differences.push(Difference {
             pointer: "/".to_owned(),
             old: Value::Null,
-            new: "only a null or the order of keys differs".into(),
+            new: "the documents differ in another way".into(),
         });
     }
     Ok(())
+}
+
+/// Finds the differences that [`compare`] ignores: the order of keys, and a null that only one side has.
+fn compare_shapes(pointer: &str, old: &Value, new: &Value, differences: &mut Vec<Difference>) {
+    let (before, after) = (members(old), members(new));
+    if old.is_array() != new.is_array() || old.is_object() != new.is_object() {
+        return;
+    }
+    let [keys_before, keys_after] = [(&before, new), (&after, old)].map(|(own, other)| {
+        let unseen = own
+            .iter()
+            .filter(|(key, value)| value.is_null() || member(other, key).is_some());
+        unseen.map(|(key, _)| key.as_str()).collect::<Vec<_>>()
+    });
+    if keys_before != keys_after {
+        let [old, new] = [&before, &after]
+            .map(|own| own.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>());
+        differences.push(Difference {
+            pointer: format!("{pointer}/"),
+            old: json!({ "keys": old }),
+            new: json!({ "keys": new }),
+        });
+    }
+    for (key, old) in &before {
+        if let Some(new) = member(new, key) {
+            let pointer = format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1"));
+            compare_shapes(&pointer, old, new, differences);
+        }
+    }
+}
+
+/// Returns the members of an object, or the items of a list with their positions as keys.
+fn members(value: &Value) -> Vec<(String, &Value)> {
+    match value {
+        Value::Object(map) => map
+            .iter()
+            .map(|(key, value)| (key.clone(), value))
+            .collect(),
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .map(|(at, item)| (at.to_string(), item))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn member<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
+    match value {
+        Value::Array(items) => items.get(key.parse::<usize>().ok()?),
+        _ => value.get(key),
+    }
 }
 
 /// Replaces all secrets with [`SEALED`], because nobody can read the stored ones. So the difference shows only which
@@ -340,11 +410,24 @@ mod tests {
             (old, 0),
             (r#"{"b":2,"a":1}"#, 1),
             (r#"{"a":1,"b":2,"c":null}"#, 1),
+            // Another change must not hide them.
+            (r#"{"b":3,"a":1}"#, 2),
+            (r#"{"a":1,"b":3,"c":null}"#, 2),
+            (r#"{"a":1,"b":2,"c":3}"#, 1),
+            (r#"{"a":1, "b":2}"#, 1),
         ] {
             let mut differences = Vec::new();
             assert!(compare_flows(old, new, &mut differences).is_ok());
             assert_eq!(differences.len(), count, "{new}");
         }
+    }
+
+    #[test]
+    fn invisible_characters_are_escaped() {
+        assert_eq!(
+            escaped("\"é\u{200b}\u{202e}\u{a0}\u{3164}\n\""),
+            r#""é\u{200b}\u{202e}\u{a0}\u{3164}\u{a}""#
+        );
     }
 
     #[test]
