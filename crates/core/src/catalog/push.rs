@@ -197,7 +197,9 @@ impl Catalog {
             None => code.new_flow(&found.row.name),
         };
         known.name.clone_from(&draft.name);
-        if code.replace_in(&mut known, node).is_ok() && known == *draft {
+        // Documents are equal in any order of their keys, but `xml` and forms are sent in that order.
+        if code.replace_in(&mut known, node).is_ok() && content_hash(&known) == content_hash(draft)
+        {
             return Ok(());
         }
         let (name, word) = (found.name(), found.argument());

@@ -168,6 +168,24 @@ fn push_starts_no_other_changes_of_a_draft_that_environments_share() {
 }
 
 #[test]
+fn push_starts_no_other_order_of_keys() {
+    let mut bench = Bench::new();
+    let flow = bench.push(signup("a")).expect("pushed").flow;
+    bench.armed(flow, 1);
+    let draft = bench.catalog.draft(flow, &bench.rows).expect("a draft");
+    let draft = String::from_utf8_lossy(&draft).into_owned();
+    let with_form = |form: &str| draft.replacen('{', &format!(r#"{{"input":{form},"#), 1);
+    bench.apply(&with_form(r#"{"from":"string","to":"string"}"#));
+    bench.push(signup("b")).expect("no environments yet");
+    bench.armed(flow, 2);
+    let staging = tidemill_api::v1::Environment::default();
+    bench.store("staging", staging).expect("created");
+    bench.push(signup("c")).expect("the same draft");
+    bench.apply(&with_form(r#"{"to":"string","from":"string"}"#));
+    bench.rejects(&Scope::open(), signup("d"), "flow");
+}
+
+#[test]
 fn push_of_an_account_neither_starts_nor_publishes_a_planted_request() {
     let mut bench = Bench::with_users();
     let ada = Scope {

@@ -124,11 +124,12 @@ pub(super) fn reference(flow: &Flow) -> String {
     }
 }
 
-/// Returns a document without its name, because a new name needs no new version.
-fn content(document: &str) -> Option<Value> {
+/// Returns a document without its name, because a new name needs no new version. It is a text, because the order of keys
+/// can matter.
+fn content(document: &str) -> Option<String> {
     let mut document: Value = serde_json::from_str(document).ok()?;
-    document.as_object_mut()?.remove("name");
-    Some(document)
+    document.as_object_mut()?.shift_remove("name");
+    Some(document.to_string())
 }
 
 /// Returns the failure for a flow that is not active after its start.
@@ -162,4 +163,16 @@ pub fn show(context: &Context, name: &str, flow: &Flow, changed: bool) -> Result
     };
     let text = format!("{name}: {word}{version}{already}");
     context.output.answer(value, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_ignores_the_name_but_not_the_order_of_keys() {
+        let old = content(r#"{"input":{"a":{},"b":{}},"name":"old"}"#);
+        assert_eq!(old, content(r#"{"input":{"a":{},"b":{}},"name":"new"}"#));
+        assert_ne!(old, content(r#"{"input":{"b":{},"a":{}},"name":"old"}"#));
+    }
 }
