@@ -121,9 +121,11 @@ def serve_workflow(connection, folder, host, sandbox, readable):
     memory = head["memory_mib"] * MIB
     limit(resource.RLIMIT_DATA, memory, memory + REPORT_BYTES)
     try:
-        workflow = Workflow(bytes(source), file)
+        # With bytes, Python would obey a declared encoding such as UTF-7, in which a comment can be code.
+        source = bytes(source).decode("utf-8-sig")
+        workflow = Workflow(source, file)
         if head["is_strict"]:
-            check_imports(bytes(source), file)
+            check_imports(source, file)
             workflow.check_parameters()
         loaded = {
             "error": None,

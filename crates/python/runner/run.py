@@ -30,7 +30,7 @@ class Workflow:
     def __init__(self, source, file):
         """Runs the file, and finds out how its function is called. Raises whatever the file raises."""
         # So that tracebacks show the lines of the file, which is not on the disk.
-        lines = source.decode(errors="replace").splitlines(True)
+        lines = source.splitlines(True)
         linecache.cache[file] = (len(source), None, lines, file)
         code = compile(source, file, "exec", dont_inherit=True)
         module = types.ModuleType(MODULE)

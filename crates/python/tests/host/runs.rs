@@ -504,3 +504,18 @@ def workflow(settings):
         assert!(!report.log.contains("connect in `workflow`"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn declared_encoding_turns_no_comment_into_code() {
+    // In UTF-7, `+AAo-` is a line break.
+    let code = code(
+        "# encoding: utf-7
+role = 'user'
+# +AAo-role = 'admin'
+def workflow(settings):
+    return role
+",
+    );
+    let report = Workshop::new().run(&code, Value::Null).await;
+    assert_eq!(data(&report), "user");
+}
