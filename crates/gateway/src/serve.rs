@@ -252,8 +252,9 @@ async fn serve<A, F, B>(
                 drop(is_unused.lock().map(|mut token| token.take()));
                 let reader: IpAddr = access.proxies.caller(address.ip(), request.headers());
                 let answer = answer(request.map(|body| for_bodies.receive(body)), address);
-                let buffer = Arc::clone(&for_answers);
+                let (buffer, queued) = (Arc::clone(&for_answers), for_bodies.queue());
                 async move {
+                    drop(queued);
                     let response = answer.await;
                     let is_stream = response.extensions().get::<Streams>().is_some();
                     let response =

@@ -6,13 +6,16 @@
 //!
 //! hyper does not tell the stream of a request either. So it gets only one new stream at a time, and its next request belongs to
 //! that stream.
+//!
+//! A stream that its client resets frees its place at once, although its task has yet to run. So a connection also waits while
+//! too many of its tasks have not begun. Otherwise, they would fill the memory ("rapid reset", CVE-2023-44487).
 
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use axum::body::{Bytes, HttpBody};
@@ -35,6 +38,8 @@ const HEADERS: u8 = 1;
 const READ_BUFFER_BYTES: u64 = 16 * 1024;
 /// Approximate memory of a place in the queue of frames. This queue never shrinks while its connection is open.
 const PLACE_BYTES: usize = 256;
+/// A connection reads nothing while this number of its requests wait for a thread.
+const QUEUED_MAX: usize = 32;
 
 /// The unread frames of one connection.
 pub(super) struct Requests {
@@ -53,6 +58,10 @@ struct Unread {
     frames: usize,
     /// The highest value of `frames` so far.
     frames_max: usize,
+    /// The number of [`Queued`] requests.
+    queued: usize,
+    /// Wakes the connection if it waits for them.
+    reader: Option<Waker>,
 }
 
 #[derive(Default)]
@@ -89,6 +98,22 @@ impl Requests {
         }
     }
 
+    /// Counts a request until its task begins and drops the result.
+    pub(super) fn queue(self: &Arc<Self>) -> Queued {
+        self.lock().queued += 1;
+        Queued(Arc::clone(self))
+    }
+
+    /// Waits until the connection may read further requests.
+    fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
+        let mut unread = self.lock();
+        if unread.queued < QUEUED_MAX {
+            return Poll::Ready(());
+        }
+        unread.reader = Some(context.waker().clone());
+        Poll::Pending
+    }
+
     /// Changes the unread frames, and reports their memory.
     fn change<T>(&self, change: impl FnOnce(&mut Unread) -> T) -> T {
         let mut unread = self.lock();
@@ -106,6 +131,21 @@ impl Requests {
 impl Drop for Requests {
     fn drop(&mut self) {
         self.buffer.set_unread(0);
+    }
+}
+
+/// A request whose task has not begun.
+pub(super) struct Queued(Arc<Requests>);
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        let mut unread = self.0.lock();
+        unread.queued -= 1;
+        let reader = unread.reader.take();
+        drop(unread);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
     }
 }
 
@@ -281,6 +321,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Frames<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        ready!(this.requests.poll_room(context));
         if this.head_bytes == HEAD_BYTES {
             // hyper reads only when it has handled all complete frames, and passes requests on when a read is pending.
             if !this.has_paused {
@@ -361,6 +402,37 @@ mod tests {
         // The flag ends the headers.
         let flags = if kind == HEADERS { 4 } else { 0 };
         [&length[1..], &[kind, flags, 0, 0, 0, stream][..], content].concat()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_that_resets_its_streams_waits_for_their_tasks() {
+        let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, &[])].concat();
+        for stream in (1..=u8::MAX).step_by(2) {
+            sent.extend(frame(HEADERS, stream, &[0x83, 0x86, 0x84]));
+            // RST_STREAM with the reason CANCEL.
+            sent.extend(frame(3, stream, &[0, 0, 0, 8]));
+        }
+        let (mut client, server) = duplex(64 * 1024);
+        client.write_all(&sent).await.expect("sent");
+        let buffer = Buffer::new(&Answers::new(Arc::default()), [127, 0, 0, 1].into());
+        let requests = Requests::new(buffer);
+        let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+        let (passed, mut queued) = mpsc::channel(256);
+        let service = service_fn(move |request: Request<Incoming>| {
+            drop(requests.receive(request.into_body()));
+            assert!(passed.try_send(requests.queue()).is_ok());
+            pending::<Result<Response<axum::body::Body>, Infallible>>()
+        });
+        let http2 = Builder::new(hyper_util::rt::TokioExecutor::new()).http2_only();
+        tokio::spawn(http2.serve_connection(server, service).into_owned());
+        for _ in 0..2 {
+            // The paused clock advances only when the connection has nothing to do.
+            let mut held = Vec::new();
+            while let Ok(Some(next)) = timeout(Duration::from_secs(1), queued.recv()).await {
+                held.push(next);
+            }
+            assert_eq!(held.len(), QUEUED_MAX);
+        }
     }
 
     #[tokio::test]
