@@ -4,11 +4,11 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use http::{
-    HeaderMap, HeaderValue, Method, Response, Uri,
+    HeaderMap, HeaderValue, Method, Response, Uri, Version,
     header::{ACCEPT_ENCODING, CONTENT_LENGTH},
 };
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use tidemill_types::{
     credential::is_credential_header,
     limits::{
@@ -26,6 +26,7 @@ use crate::{
     progress::Progress,
     redirect::{self, Next},
     room::Place,
+    transport::BoxError,
 };
 
 /// The answer of a server.
@@ -296,7 +297,7 @@ impl Client {
         };
         let mut body = BytesMut::new();
         let failure = loop {
-            match timeout_at(deadline, chunk(response.body_mut())).await {
+            match timeout_at(deadline, chunk(&mut response)).await {
                 Ok(Ok(None)) => {
                     let body = body.split().freeze();
                     match decompressed(&mut answer.headers, body, bytes_max).await {
@@ -344,7 +345,7 @@ impl Client {
                         answer._place = Some(Arc::new(taken));
                     }
                 }
-                Ok(Err(error)) => break Failure::in_body(&error, status),
+                Ok(Err(error)) => break Failure::in_body(&*error, status),
                 Err(_) => break Failure::timed_out(Stage::Body { status }, request.timeout),
             }
         };
@@ -373,8 +374,13 @@ struct Sending<'a> {
 }
 
 /// Returns the next part of a body, or `None` at its end.
-pub(crate) async fn chunk(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> {
-    let frame = body.frame().await.transpose()?;
+pub(crate) async fn chunk(response: &mut Response<Incoming>) -> Result<Option<Bytes>, BoxError> {
+    let frame = response.body_mut().frame().await.transpose()?;
+    // hyper takes a reset with NO_ERROR for the end. RFC 9113, section 8.1, allows it only after a complete answer.
+    let is_whole = |body: &Incoming| body.is_end_stream() || body.size_hint().exact() == Some(0);
+    if frame.is_none() && response.version() == Version::HTTP_2 && !is_whole(response.body()) {
+        return Err("the server has reset the stream before the end of its answer".into());
+    }
     // Trailers have no data.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }

@@ -53,10 +53,10 @@ impl Client {
         let mut response = sent.map_err(|error| Failure::without_answer(&*error, true))?;
 
         let status = response.status().as_u16();
-        let broken = |error: hyper::Error| Failure::in_body(&error, status);
+        let broken = |error: BoxError| Failure::in_body(&*error, status);
         let announced = usize::try_from(response.body().size_hint().lower());
         let mut body = Vec::with_capacity(announced.unwrap_or_default().min(bytes_max));
-        while let Some(chunk) = chunk(response.body_mut()).await.map_err(broken)? {
+        while let Some(chunk) = chunk(&mut response).await.map_err(broken)? {
             if chunk.len() > bytes_max - body.len() {
                 let reason = format!("its answer has more than {bytes_max} bytes");
                 return Err(Failure::new(Stage::TooLarge { status }, reason));

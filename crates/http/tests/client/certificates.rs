@@ -351,3 +351,31 @@ async fn request_that_an_http2_server_has_not_begun_is_repeated_at_once_if_that_
     let outcome = client.send(&post(&url), &Credentials::None).await;
     assert_ne!(summary(&outcome).0, "answered");
 }
+
+#[tokio::test]
+async fn answer_that_an_http2_server_resets_without_an_error_counts_only_if_it_is_whole() {
+    let serve = |stream| async move {
+        let mut connection = h2::server::handshake(stream).await.ok()?;
+        let mut ping = connection.ping_pong()?;
+        let (request, mut answer) = connection.accept().await?.ok()?;
+        tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
+        let mut head = http::Response::builder();
+        if let Some(length) = request.uri().query() {
+            head = head.header("content-length", length);
+        }
+        let mut body = answer.send_response(head.body(()).ok()?, false).ok()?;
+        body.send_data("1,500".into(), false).ok()?;
+        // The reset would drop data that is not sent yet, and the first ping can overtake that data.
+        for _ in 0..2 {
+            ping.ping(h2::Ping::opaque()).await.ok()?;
+        }
+        body.send_reset(h2::Reason::NO_ERROR);
+        Some(())
+    };
+    for (query, is_whole) in [("", false), ("?9", false), ("?5", true)] {
+        let (url, client) = http2_server(serve).await;
+        let request = get(&format!("{url}{query}"));
+        let outcome = client.send(&request, &Credentials::None).await;
+        assert_eq!(summary(&outcome).0 == "answered", is_whole, "{query}");
+    }
+}
