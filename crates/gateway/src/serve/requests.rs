@@ -18,7 +18,10 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use axum::body::{Bytes, HttpBody};
+use axum::{
+    BoxError,
+    body::{Bytes, HttpBody},
+};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use tidemill_types::limits::REQUEST_HEADERS_BYTES_MAX;
@@ -212,12 +215,12 @@ pub(super) struct Received {
 
 impl HttpBody for Received {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         let next = ready!(Pin::new(&mut this.body).poll_frame(context));
         if let Some((requests, stream)) = &this.stream
@@ -226,7 +229,11 @@ impl HttpBody for Received {
         {
             requests.change(|unread| unread.read(*stream));
         }
-        Poll::Ready(next)
+        // hyper takes a reset with NO_ERROR for the end, so a handler would use half a request.
+        if next.is_none() && this.stream.is_some() && !this.body.is_end_stream() {
+            return Poll::Ready(Some(Err("the request was reset before its end".into())));
+        }
+        Poll::Ready(next.map(|frame| frame.map_err(Into::into)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -433,6 +440,33 @@ mod tests {
             }
             assert_eq!(held.len(), QUEUED_MAX);
         }
+    }
+
+    #[tokio::test]
+    async fn body_that_is_reset_without_an_error_is_not_whole() {
+        let sent = [
+            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+            frame(4, 0, &[]),
+            frame(HEADERS, 1, &[0x83, 0x86, 0x84]),
+            frame(DATA, 1, b"amount=10"),
+            // RST_STREAM with the reason NO_ERROR.
+            frame(3, 1, &[0; 4]),
+        ];
+        let (mut client, server) = duplex(1_024);
+        client.write_all(&sent.concat()).await.expect("sent");
+        let answers = Answers::new(Arc::default());
+        let requests = Requests::new(Buffer::new(&answers, [192, 0, 2, 1].into()));
+        let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+        let (sender, mut bodies) = mpsc::channel(1);
+        let service = service_fn(move |request: Request<Incoming>| {
+            let body = requests.receive(request.into_body());
+            assert!(sender.try_send(body).is_ok());
+            pending::<Result<Response<axum::body::Body>, Infallible>>()
+        });
+        let http2 = Builder::new(answers).http2_only();
+        tokio::spawn(http2.serve_connection(server, service).into_owned());
+        let body = bodies.recv().await.expect("a request");
+        assert!(body.collect().await.is_err());
     }
 
     #[tokio::test]
