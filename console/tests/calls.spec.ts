@@ -174,5 +174,5 @@ test('step names its signal, and its node keeps the signal and the key', async (
   await page.goto('flows/payment?calls&view=edit&node=paid')
   await page.getByLabel('Wait at most').fill('3d')
   await expect(page.getByLabel('Roles that may answer')).toBeHidden()
-  await expect(await yaml(page)).toContainText(/signal: paid.*key: .\{% order %\}.*within: 3d/s)
+  await expect(await yaml(page)).toContainText(/key: .\{% order %\}.*signal: paid.*within: 3d/s)
 })

@@ -9,6 +9,7 @@ import { BadRequestSchema, ErrorInfoSchema } from '../api/generated/google/rpc/e
 import type { CodeService } from '../api/generated/tidemill/v1/code_pb'
 import { type FlowSchema, type FlowService, FlowStatus, Severity } from '../api/generated/tidemill/v1/flow_pb'
 import { OccurrenceOutcome, type ScheduleService } from '../api/generated/tidemill/v1/schedule_pb'
+import { isObject } from '../lib/graph/graph'
 import { ms } from '../lib/time'
 import { type ScheduleSpec, scheduleOf } from '../lib/schedule/spec'
 import { FLOWS, type MockFlow } from './flows'
@@ -31,9 +32,18 @@ interface Stored extends MockFlow {
   changed: number
 }
 
+/** Sorts the keys of a document as the server does, because the console counts another order as a change. */
+function canonical(document: unknown): string {
+  return JSON.stringify(document, (key, value: unknown) =>
+    isObject(value) && !['form', 'input', 'multipart', 'xml'].includes(key)
+      ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1)))
+      : value,
+  )
+}
+
 const stored = new Map<string, Stored>()
 for (const [index, flow] of (isFirst ? [] : FLOWS).entries()) {
-  const versions = Array.from({ length: flow.version }, () => JSON.stringify(flow.document))
+  const versions = Array.from({ length: flow.version }, () => canonical(flow.document))
   stored.set(flow.name, {
     ...flow,
     revision: 4n,
@@ -79,7 +89,7 @@ export const flowService: Partial<ServiceImpl<typeof FlowService>> = {
       changed: 0,
       document: {},
     }
-    const changed = JSON.stringify(flow.document) !== JSON.stringify(content)
+    const changed = canonical(flow.document) !== canonical(content)
     Object.assign(flow, { document: content, source: document, changed: Date.now() })
     if (changed) flow.revision += 1n
     stored.set(flow.name, flow)
@@ -111,7 +121,7 @@ export const flowService: Partial<ServiceImpl<typeof FlowService>> = {
   },
   publishFlow({ flow }) {
     const found = find(flow)
-    const document = JSON.stringify(found.document)
+    const document = canonical(found.document)
     const created = found.versions.at(-1) !== document
     if (created) found.versions.push(document)
     return { version: version(found, found.versions.length), created }
@@ -247,7 +257,7 @@ function message(flow: Stored, withDocument = false): MessageInitShape<typeof Fl
     partition: 1,
     createdAt: timestampFromMs(flow.changed - 30 * DAY),
     updatedAt: timestampFromMs(flow.changed),
-    document: withDocument ? JSON.stringify(flow.document) : '',
+    document: withDocument ? canonical(flow.document) : '',
     source: withDocument ? flow.source : '',
     owners: [{ type: 'tenant' }],
   }
