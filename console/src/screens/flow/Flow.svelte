@@ -6,7 +6,6 @@
   import { ask } from '../../lib/ask.svelte'
   import { commands } from '../../lib/commands.svelte'
   import { action, load } from '../../lib/data.svelte'
-  import { jsonDifferences } from '../../lib/document/difference'
   import { DEFAULT, plainName, qualified, reference, sharedId } from '../../lib/environment'
   import { isObject } from '../../lib/graph/graph'
   import { targetOf } from '../../lib/graph/target'
@@ -150,10 +149,11 @@
   // The flow is fetched again and again. Its document is read only when it has changed.
   const document = $derived(flow?.document ?? '')
   const content = $derived<unknown>(document === '' ? undefined : JSON.parse(document))
-  const changes = $derived.by(() => {
-    const before = published.data?.document
-    return before && document !== '' && before !== document ? jsonDifferences(before, document) : []
-  })
+  const base = $derived(published.data?.document ?? '')
+  const isChanged = $derived(base !== '' && document !== '' && base !== document)
+  // Most flows have no unpublished changes, so their pages do without this code.
+  const comparison = load(async () => (isChanged ? import('../../lib/document/difference') : undefined))
+  const changes = $derived((isChanged && comparison.data?.jsonDifferences(base, document)) || [])
 
   /** The draft with what somebody has typed here. */
   const typed = $derived(draft && flow === draft.flow ? draft.source.value : content)
