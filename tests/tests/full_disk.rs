@@ -9,6 +9,7 @@ use tidemill_proto::v1::{
     PauseScheduleRequest, SetPlaceRequest, flow_service_client::FlowServiceClient,
     schedule_service_client::ScheduleServiceClient,
 };
+use tidemill_rows::Change;
 use tidemill_sdk::{
     ErrorKind,
     api::{
@@ -16,7 +17,9 @@ use tidemill_sdk::{
         StartExecutionRequest, StartTrialRequest,
     },
 };
+use tidemill_store::{NodeStore, StoreError, StoreIdentity, StoreOptions};
 use tidemill_tests::{Cluster, Load, Tmpfs, http, until};
+use tidemill_types::{NodeId, PartitionId};
 
 /// Size of a disk. It must have room for RocksDB's preallocated log files, of which there are several.
 const DISK_BYTES: u64 = 160 << 20;
@@ -33,6 +36,30 @@ graph:
   edges: [{source: a, target: b}, {source: b, target: c}]
 ";
 const END_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[tokio::test]
+async fn mounted_full_disk_is_overcome_after_many_failed_flushes() -> Result<()> {
+    let disk = Tmpfs::mount(DISK_BYTES)?;
+    let identity = StoreIdentity::new("test", NodeId(1));
+    let options = StoreOptions::with_reserve(32 << 20);
+    let store = NodeStore::open(&disk.path().join("data"), &identity, options)?;
+    let state = store.state(PartitionId(1))?;
+    let (key, value) = (b"key", b"value");
+    state.write(&[Change::Put { key, value }])?;
+    disk.fill()?;
+    // A node tries this often in less than a minute.
+    for _ in 0..100 {
+        ensure!(matches!(state.flush(), Err(StoreError::NoSpace { .. })));
+    }
+    disk.free()?;
+    let flush = async || match state.flush() {
+        Err(StoreError::NoSpace { .. }) => None,
+        flushed => Some(flushed),
+    };
+    until("the state is flushed", flush).await??;
+    ensure!(state.durable(key)?.is_some_and(|row| row == value[..]));
+    Ok(())
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mounted_full_disk_blocks_writes_until_it_has_space_again() -> Result<()> {

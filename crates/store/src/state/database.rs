@@ -415,6 +415,9 @@ impl StateDatabase {
     }
 
     pub fn flush(&self) -> Result<(), StoreError> {
+        // After an error, RocksDB still queues each flush. It drops one a second, on the thread that all databases share, and
+        // recovers only once the queue is empty. An empty write returns the error without adding to that queue.
+        self.write::<Change<'_>>(&[], Stall::Return)?;
         let all = Family::ALL.map(|family| self.family(family));
         let written = self.written_bytes.load(Ordering::Relaxed);
         self.db()

@@ -1,8 +1,8 @@
 //! Detects when RocksDB does not recover from a full disk.
 //!
-//! RocksDB tries to recover every 5 s once there is space. But if a flush is pending, the recovery may never start:
-//! `DBImpl::ResumeImpl` waits until no flush is scheduled, while `MaybeScheduleFlushOrCompaction` schedules the failed
-//! flush again and again (RocksDB 11.8). Only a restart of the process helps, so the store must notice this case.
+//! RocksDB tries to recover every 5 s once there is space. It gives up for good after some errors, and its attempts fail
+//! while the disk has no free inodes. A restart of the process ends the first case and reports the second, so the store
+//! must notice them.
 
 use std::{
     path::PathBuf,
