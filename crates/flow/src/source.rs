@@ -13,12 +13,14 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use tidemill_expression::lost_integer;
-use tidemill_types::limits::{
-    FLOW_DOCUMENT_BYTES_MAX, FLOW_DOCUMENT_DEPTH_MAX, FLOW_DOCUMENT_VALUES_MAX,
-    FLOW_DOCUMENTS_PER_TEXT_MAX, FLOW_PROBLEMS_MAX,
+use tidemill_types::{
+    limits::{
+        FLOW_DOCUMENT_BYTES_MAX, FLOW_DOCUMENT_DEPTH_MAX, FLOW_DOCUMENT_VALUES_MAX,
+        FLOW_DOCUMENTS_PER_TEXT_MAX, FLOW_PROBLEMS_MAX,
+    },
+    text::is_hidden,
 };
 
-use self::tokens::HIDDEN_LINE_BREAKS;
 use super::problem::{Problem, child, code};
 
 /// The JSON pointer to a document within its text, and the document's value.
@@ -69,22 +71,27 @@ pub(super) fn read(text: &str) -> Result<(Vec<Located>, Vec<Problem>), Vec<Probl
     Ok((documents, problems))
 }
 
-/// Writes a document as YAML that Tidemill does not misread. If the library for YAML cannot do that, the text is JSON.
+/// Writes a document as YAML that neither Tidemill nor a reviewer misreads. If the library for YAML cannot do that, the
+/// text has the form of JSON, with escapes for the hidden characters.
 #[must_use]
 pub fn to_yaml(document: &Value) -> String {
-    // The library neither escapes these line breaks nor quotes a key that would merge. It writes a key with
+    // The library neither escapes all hidden characters nor quotes a key that would merge. It writes a key with
     // several lines as a block.
     let is_safe = |yaml: &String| {
-        !yaml.contains(HIDDEN_LINE_BREAKS) && !yaml.contains("<<:") && plain::reject(yaml).is_none()
+        !yaml.contains(is_hidden) && !yaml.contains("<<:") && plain::reject(yaml).is_none()
     };
     let yaml = yaml_serde::to_string(document).ok().filter(is_safe);
     yaml.unwrap_or_else(|| {
-        let escape = |json: String, letter: char| {
-            json.replace(letter, &format!("\\u{:04x}", u32::from(letter)))
-        };
-        HIDDEN_LINE_BREAKS
-            .into_iter()
-            .fold(format!("{document:#}"), escape)
+        let mut text = String::new();
+        for letter in format!("{document:#}").chars() {
+            match u32::from(letter) {
+                _ if !is_hidden(letter) => text.push(letter),
+                point @ 0..=0xffff => text.push_str(&format!("\\u{point:04x}")),
+                // Callers put comments before the text, so it is read as YAML, which has no surrogate pairs.
+                point => text.push_str(&format!("\\U{point:08x}")),
+            }
+        }
+        text
     })
 }
 
@@ -466,6 +473,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn hidden_characters_are_written_as_escapes() {
+        for letter in "\r\u{a0}\u{200b}\u{202e}\u{2066}\u{3164}\u{fe01}\u{e0041}".chars() {
+            let document = json!({ "source": format!("# a{letter}import os\nb = 1\n") });
+            let yaml = to_yaml(&document);
+            assert!(yaml.is_ascii() && !yaml.contains('\r'), "{yaml:?}");
+            for text in [format!("# revision 1\n{yaml}"), yaml] {
+                let (documents, _) = read(&text).expect("valid");
+                assert_eq!(documents, [(String::new(), document.clone())]);
+            }
+        }
+        assert_eq!(to_yaml(&json!({ "a": "é हिन्दी" })), "a: é हिन्दी\n");
+    }
 
     #[test]
     fn written_document_is_read_as_the_same() {

@@ -4,6 +4,7 @@ use std::io::{ErrorKind, IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
 use serde_json::Value;
+use tidemill_types::text::is_hidden;
 
 use crate::{
     failure::Failure,
@@ -48,7 +49,7 @@ impl Output {
     pub fn line(&self, text: impl AsRef<str>) -> Result<(), Failure> {
         let mut stdout = std::io::stdout().lock();
         let written = if self.terminal {
-            writeln!(stdout, "{}", escaped(text.as_ref()))
+            writeln!(stdout, "{}", escaped_if(text.as_ref(), is_hidden_control))
         } else {
             writeln!(stdout, "{}", text.as_ref())
         };
@@ -58,7 +59,7 @@ impl Output {
         }
     }
 
-    /// Prints text with JSON in it. Also escapes hidden controls for a pipe, which often ends at a terminal. Other text
+    /// Prints text with JSON in it. Escapes hidden characters also for a pipe, which often ends at a terminal. Other text
     /// stays unchanged there, because an escape would change its meaning.
     pub fn json_text(&self, text: impl AsRef<str>) -> Result<(), Failure> {
         self.line(escaped(text.as_ref()))
@@ -109,13 +110,20 @@ impl Output {
     }
 }
 
-/// Writes hidden controls as JSON would, so that a document keeps its meaning and the sender of a webhook cannot control
-/// the terminal.
+/// Writes hidden characters as JSON would, so that a document keeps its meaning. The author of a flow then cannot hide
+/// code from a reviewer, and the sender of a webhook cannot control the terminal.
 pub fn escaped(text: &str) -> String {
+    escaped_if(text, is_hidden)
+}
+
+fn escaped_if(text: &str, needs_escape: fn(char) -> bool) -> String {
     let mut shown = String::with_capacity(text.len());
+    let mut units = [0_u16; 2];
     for c in text.chars() {
-        if is_hidden_control(c) {
-            shown.push_str(&format!("\\u{:04x}", u32::from(c)));
+        if needs_escape(c) {
+            for unit in c.encode_utf16(&mut units) {
+                shown.push_str(&format!("\\u{unit:04x}"));
+            }
         } else {
             shown.push(c);
         }
@@ -126,6 +134,14 @@ pub fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn document_has_the_same_value_without_invisible_characters() {
+        let value = Value::from("a\u{200b}\u{3164}\u{e0041} b");
+        let shown = escaped(&value.to_string());
+        assert_eq!(shown, r#""a\u200b\u3164\udb40\udc41 b""#);
+        assert_eq!(serde_json::from_str(&shown).ok(), Some(value));
+    }
 
     #[test]
     fn document_on_a_terminal_has_the_same_value_without_hidden_controls() {

@@ -1,4 +1,4 @@
-//! Functions for texts: maximum sizes, and the encodings of URLs and shells.
+//! Functions for texts: maximum sizes, invisible characters, and the encodings of URLs and shells.
 
 use std::fmt::Write as _;
 
@@ -40,6 +40,50 @@ pub fn url_encoded(text: &str, kept: &str) -> String {
         }
     }
     encoded
+}
+
+/// Letters without a form of their own: the characters that Unicode calls "default ignorable", without the variation
+/// selectors, and its marks for the direction of a text.
+const INVISIBLE: [(char, char); 12] = [
+    ('\u{ad}', '\u{ad}'),
+    ('\u{34f}', '\u{34f}'),
+    ('\u{61c}', '\u{61c}'),
+    ('\u{115f}', '\u{1160}'),
+    ('\u{17b4}', '\u{17b5}'),
+    ('\u{180b}', '\u{180f}'),
+    ('\u{200b}', '\u{200f}'),
+    ('\u{202a}', '\u{202e}'),
+    ('\u{2060}', '\u{206f}'),
+    ('\u{3164}', '\u{3164}'),
+    ('\u{feff}', '\u{feff}'),
+    ('\u{e0000}', '\u{e0fff}'),
+];
+
+/// Returns whether a character is a control or has no form. The rules for the names of accounts depend on it.
+#[must_use]
+pub fn is_invisible(letter: char) -> bool {
+    letter.is_control()
+        || INVISIBLE
+            .iter()
+            .any(|(first, last)| (*first..=*last).contains(&letter))
+}
+
+/// Returns whether a reviewer can overlook a character, or take it for a plain space or line break.
+#[must_use]
+pub fn is_hidden(letter: char) -> bool {
+    // These are the variation selectors, and the other blanks and marks that `is_invisible` lacks.
+    let is_blank = matches!(
+        letter,
+        '\u{2800}'
+            | '\u{fe00}'..='\u{fe0f}'
+            | '\u{ffa0}'
+            | '\u{fff0}'..='\u{fffb}'
+            | '\u{fffe}'..='\u{ffff}'
+            | '\u{1bca0}'..='\u{1bca3}'
+            | '\u{1d173}'..='\u{1d17a}'
+    );
+    !matches!(letter, ' ' | '\t' | '\n')
+        && (is_blank || letter.is_whitespace() || is_invisible(letter))
 }
 
 #[cfg(test)]

@@ -1,33 +1,10 @@
 //! The names of users and service accounts. People know accounts in the journal and in lists only by them.
 
 use tidemill_flow::code;
+use tidemill_types::text::is_invisible;
 
 use super::Problems;
 use crate::{DecideError, Rejection};
-
-/// Letters without a form of their own: the characters that Unicode calls "default ignorable", without the variation
-/// selectors, and its marks for the direction of a text.
-const INVISIBLE: [(char, char); 12] = [
-    ('\u{ad}', '\u{ad}'),
-    ('\u{34f}', '\u{34f}'),
-    ('\u{61c}', '\u{61c}'),
-    ('\u{115f}', '\u{1160}'),
-    ('\u{17b4}', '\u{17b5}'),
-    ('\u{180b}', '\u{180f}'),
-    ('\u{200b}', '\u{200f}'),
-    ('\u{202a}', '\u{202e}'),
-    ('\u{2060}', '\u{206f}'),
-    ('\u{3164}', '\u{3164}'),
-    ('\u{feff}', '\u{feff}'),
-    ('\u{e0000}', '\u{e0fff}'),
-];
-
-fn is_invisible(letter: char) -> bool {
-    letter.is_control()
-        || INVISIBLE
-            .iter()
-            .any(|(first, last)| (*first..=*last).contains(&letter))
-}
 
 /// Checks the name of a new account.
 pub(super) fn check(name: &str) -> Result<(), DecideError> {

@@ -12,7 +12,7 @@ use tidemill_sdk::{
     Client, ClientError, ErrorKind,
     api::{GetFlowRequest, GetFlowVersionRequest, GetResourceRequest, Resource, resource::Spec},
 };
-use tidemill_types::flow::FlowDocument;
+use tidemill_types::{flow::FlowDocument, text::is_hidden};
 
 use super::{
     apply::require_environment,
@@ -202,10 +202,9 @@ fn print(
 fn escaped(line: &str) -> String {
     let mut shown = String::new();
     for letter in line.chars() {
-        // Rust counts the fillers of Hangul as printable.
-        let is_filler = matches!(letter, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
-        let is_hidden = !letter.is_ascii() && letter.escape_debug().len() > 1;
-        if letter.is_control() || is_hidden || is_filler {
+        // Combining marks are escaped too, because a letter with an accent has two spellings.
+        let is_unusual = !letter.is_ascii() && letter.escape_debug().len() > 1;
+        if letter.is_control() || is_unusual || is_hidden(letter) {
             shown.extend(letter.escape_unicode());
         } else {
             shown.push(letter);
