@@ -3,6 +3,7 @@
 use std::{io::IsTerminal as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
+use tidemill_types::log::OneLine;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -125,7 +126,7 @@ impl Command {
         let filter = tracing_subscriber::EnvFilter::new("warn,russh=off,tidemill_agent=info");
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(std::io::stderr);
+            .with_writer(|| OneLine(std::io::stderr()));
         // Fails only if the program has a log already.
         let _ = log
             .with_ansi(std::io::stderr().is_terminal())

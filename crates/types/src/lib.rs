@@ -13,6 +13,7 @@ pub mod id;
 pub mod language;
 pub mod level;
 pub mod limits;
+pub mod log;
 pub mod schedule;
 pub mod scope;
 pub mod sharing;

@@ -4,7 +4,6 @@
 //! budget for each tier of a tenant instead, because a tenant can create any number of flows.
 
 use std::{
-    borrow::Cow,
     hash::Hash,
     io::{self, Write},
     sync::{
@@ -18,6 +17,7 @@ use tidemill_shares::{Rate, Rates};
 use tidemill_types::{
     TenantId,
     limits::{LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SECOND},
+    log::one_line,
     sharing::Tier,
 };
 use tracing::{Level, Metadata, callsite::Identifier};
@@ -133,24 +133,6 @@ impl<W: Write + Clone> Write for Line<'_, W> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// Escapes the line breaks before the end of a line. Libraries put texts of strangers into their messages, and these could
-/// otherwise forge whole lines.
-fn one_line(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    if !text.contains(&b'\n') && !text.contains(&b'\r') {
-        return bytes.into();
-    }
-    let mut line = Vec::with_capacity(bytes.len());
-    for &byte in text {
-        match byte {
-            b'\n' | b'\r' => line.extend(byte.escape_ascii()),
-            _ => line.push(byte),
-        }
-    }
-    line.push(b'\n');
-    line.into()
 }
 
 /// Notes whether the log level lets the lines of `log` steps pass.

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use serde_json::json;
 use tidemill_node::config::parse_log_level;
 use tidemill_sdk::WorkerReport;
+use tidemill_types::log::OneLine;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
@@ -43,7 +44,7 @@ impl Worker {
 fn log_to_stderr(with_time: bool) -> Result<(), Failure> {
     let log = tracing_subscriber::fmt()
         .with_env_filter(log_filter()?)
-        .with_writer(std::io::stderr)
+        .with_writer(|| OneLine(std::io::stderr()))
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false);
     if with_time {
