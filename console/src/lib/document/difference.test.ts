@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { type Json, readJson, writeTree } from '../json/tree'
-import { jsonDifferences, readable } from './difference'
+import { hiddenLines, jsonDifferences, readable, visibleLines } from './difference'
 
 test('change in the last digit of a large integer is a difference', () => {
   const [before, after] = ['9007199254740992', '9007199254740993']
@@ -84,4 +84,18 @@ test('key with a dot has another path than a nested key', () => {
 test('invisible characters are escaped', () => {
   const shown = ['a "b"\nc', 'a\u202eb', 'a\u00a0b', 'a \nb'].map((text) => readable(JSON.stringify(text)))
   expect(shown).toEqual(['“a "b"\nc”', '"a\\u{202e}b"', '"a\\u{a0}b"', '"a \\nb"'])
+})
+
+test('code after a carriage return has a line of its own', () => {
+  expect(visibleLines('# note\rimport os\r\n\tx = "é\u202e\u{e0041}"\n')).toEqual([
+    '# note\\u{d}',
+    'import os',
+    '\tx = "é\\u{202e}\\u{e0041}"',
+    '',
+  ])
+})
+
+test('lines with hidden characters are found in texts and keys', () => {
+  const fields = { source: 'a\r\n\tb\n# c\rd', list: [1n, null, { 'k\u200b': 'v\u2066' }] }
+  expect(hiddenLines({ fields })).toEqual(['# c\\u{d}d', 'k\\u{200b}', 'v\\u{2066}'])
 })

@@ -56,6 +56,26 @@ export function visible(text: string): string {
   return text.replace(INVISIBLE, (sign) => `\\u{${sign.codePointAt(0)?.toString(16)}}`)
 }
 
+/** Matches the characters that `visible` escapes, except for the tabs and line feeds that lay out code. */
+export const HIDDEN = new RegExp(`(?![\\t\\n])${INVISIBLE.source}`, 'gu')
+
+/** Returns the lines of code for people. A carriage return ends a line in all languages, and with it a comment. */
+export function visibleLines(code: string): string[] {
+  return code.split(/\r?\n|(?<=\r)/).map((line) => line.replace(HIDDEN, visible))
+}
+
+/** Returns the lines with hidden characters from all texts and keys of a value, with escapes. */
+export function hiddenLines(value: unknown): string[] {
+  if (typeof value !== 'string')
+    return typeof value === 'object'
+      ? Object.entries(value ?? {})
+          .flat()
+          .flatMap(hiddenLines)
+      : []
+  const lines = value.split(/\r?\n/).filter((line) => line.search(HIDDEN) >= 0)
+  return lines.map((line) => line.replace(HIDDEN, visible))
+}
+
 /** Parses JSON. Large integers are of type `bigint`, if the browser provides their digits. */
 export function parseExactly(json: string): unknown {
   const exact = (_: string, value: unknown, { source = '' } = {}) =>

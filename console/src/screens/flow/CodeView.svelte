@@ -7,6 +7,7 @@
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
   import { action, load } from '../../lib/data.svelte'
+  import { visible, visibleLines } from '../../lib/document/difference'
   import { reference, runsElsewhere } from '../../lib/environment'
   import { href } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
@@ -19,6 +20,7 @@
   import { executionState } from '../../ui/state'
   import { lengthWords } from '../executions/words'
   import CodeSettings from './CodeSettings.svelte'
+  import HiddenNote from './HiddenNote.svelte'
   import { lastExecutions } from './last-executions'
   import RunLog from './RunLog.svelte'
   import WebhookAddress from './WebhookAddress.svelte'
@@ -40,7 +42,7 @@
   const id = $derived(reference(flow))
   const content = $derived<unknown>(JSON.parse(document))
   const code = $derived(codeNode(content))
-  const numbers = $derived(code?.source.split('\n').map((_, index) => index + 1))
+  const lines = $derived(visibleLines(code?.source ?? ''))
   const packages = $derived(code ? packagesOf(code.file, code.requirements) : [])
   const hasWebhook = $derived(Boolean(webhookOf(content)))
 
@@ -132,23 +134,24 @@
       {/snippet}
     </Data>
 
-    {#if code && numbers}
+    {#if code}
       <header>
-        <h2>{code.file || 'Code'}</h2>
+        <h2>{visible(code.file) || 'Code'}</h2>
         <span class="quiet">
           {languageOf(code.file)}, {flow.latestVersion > 0 ? `version ${flow.latestVersion}` : 'draft'}
         </span>
         <Copy text={code.source} what="the code" />
       </header>
+      <HiddenNote value={code} />
       <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
       <div class="source" tabindex="0">
-        <pre class="quiet" aria-hidden="true">{numbers.join('\n')}</pre>
-        <pre>{code.source}</pre>
+        <pre class="quiet" aria-hidden="true">{lines.map((_, index) => index + 1).join('\n')}</pre>
+        <pre>{lines.join('\n')}</pre>
       </div>
       {#if packages.length > 0}
         <details>
           <summary>Packages</summary>
-          <pre>{packages.join('\n')}</pre>
+          <pre>{packages.map(visible).join('\n')}</pre>
         </details>
       {/if}
     {/if}

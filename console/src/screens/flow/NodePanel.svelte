@@ -17,6 +17,7 @@
   import HttpFields from './fields/HttpFields.svelte'
   import { Inputs, setInputs } from './fields/inputs.svelte'
   import type { Samples } from './fields/samples'
+  import HiddenNote from './HiddenNote.svelte'
   import { languageOf } from './language'
   import NodeFields from './NodeFields.svelte'
   import RetryFields from './RetryFields.svelte'
@@ -150,6 +151,7 @@
     width={400}
     readonly={!draft.canWrite}
   >
+    <HiddenNote value={own} />
     {#each others as { path, message } (path + message)}
       <p class="problem">
         <b title={path}>{fieldWords(path)}</b>

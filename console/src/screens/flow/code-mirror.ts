@@ -8,8 +8,9 @@ import { HighlightStyle, bracketMatching, foldGutter, indentUnit, syntaxHighligh
 import { lintGutter, setDiagnostics } from '@codemirror/lint'
 import { search, searchKeymap } from '@codemirror/search'
 import { Annotation, EditorState, type Extension } from '@codemirror/state'
-import { EditorView, drawSelection, keymap, lineNumbers } from '@codemirror/view'
+import { EditorView, drawSelection, highlightSpecialChars, keymap, lineNumbers } from '@codemirror/view'
 import { tags } from '@lezer/highlight'
+import { HIDDEN, visible } from '../../lib/document/difference'
 import { differenceOf } from '../../lib/document/history'
 import type { Mark } from './CodeEditor.svelte'
 import { jsonata } from './jsonata-language'
@@ -67,6 +68,15 @@ const replaceSelected = EditorView.domEventHandlers({
   },
 })
 
+/** Shows invisible characters as escapes, so that they cannot hide code from a reviewer. The text stays as it is. */
+const escapes = highlightSpecialChars({
+  specialChars: new RegExp(HIDDEN),
+  render(code, title) {
+    const textContent = visible(String.fromCodePoint(code))
+    return Object.assign(document.createElement('span'), { className: 'cm-specialChar', textContent, title })
+  },
+})
+
 function look(full: boolean): Extension {
   return EditorView.theme({
     '&': { height: full ? '100%' : 'auto', maxHeight: full ? 'none' : '320px', fontSize: '12px', color: 'var(--ink)' },
@@ -83,6 +93,7 @@ function look(full: boolean): Extension {
     '.cm-panels': { background: 'var(--paper)', color: 'var(--ink)' },
     '.cm-panels-bottom': { borderTop: '1px solid var(--line)' },
     '.cm-tooltip': { border: '1px solid var(--line-2)', background: 'var(--surface)', color: 'var(--ink)' },
+    '.cm-specialChar': { color: 'var(--failed-ink)' },
     '.cm-searchMatch': { background: 'var(--running-soft)' },
     '.cm-diagnostic-error': { borderLeftColor: 'var(--failed)' },
     '.cm-diagnostic-warning': { borderLeftColor: 'var(--running)' },
@@ -113,6 +124,7 @@ export function createEditor(host: HTMLElement, options: Options): EditorHandle 
         bracketMatching(),
         closeBrackets(),
         replaceSelected,
+        escapes,
         indentUnit.of('  '),
         EditorState.tabSize.of(2),
         EditorState.readOnly.of(options.readonly),
