@@ -289,7 +289,7 @@ impl Catalog {
             return Ok(BTreeSet::new());
         };
         let mut used = match found.environment.as_str() {
-            "" => connections_in(&self.draft(id, rows)?, ""),
+            "" => connections_in(&json_of(&self.draft(id, rows)?), ""),
             other => vec![resource::id::<Environment>(other)],
         };
         let deployment = self.deployment(id, rows)?;
@@ -298,8 +298,9 @@ impl Catalog {
             if version > 0
                 && let Some(version) = self.writes.read::<FlowVersionRow>(rows, &key)?
             {
-                used.extend(connections_in(&version.document, &found.environment));
-                used.extend(called_in(&version.document));
+                let document = json_of(&version.document);
+                used.extend(connections_in(&document, &found.environment));
+                used.extend(called_in(&document));
             }
         }
         let reference = |used| ReferenceId {
@@ -388,10 +389,14 @@ fn is_foreign(node: &FlowNode) -> bool {
     node.connection.is_none() && is_id && !is_connector
 }
 
+/// Reads a stored document as plain JSON, because a draft does not have to be a valid flow.
+fn json_of(document: &[u8]) -> Value {
+    serde_json::from_slice(document).unwrap_or_default()
+}
+
 /// Returns the connections that a document uses in an environment.
-fn connections_in(document: &[u8], environment: &str) -> Vec<ResourceId> {
-    let draft: Value = serde_json::from_slice(document).unwrap_or_default();
-    let nodes = draft["graph"]["nodes"].as_array().into_iter().flatten();
+fn connections_in(document: &Value, environment: &str) -> Vec<ResourceId> {
+    let nodes = document["graph"]["nodes"].as_array().into_iter().flatten();
     let names = nodes.flat_map(|node| {
         let name = node["connection"].as_str();
         let component = node["componentId"].as_str().unwrap_or_default();
@@ -407,9 +412,8 @@ fn connections_in(document: &[u8], environment: &str) -> Vec<ResourceId> {
 }
 
 /// Returns the names of the flows that a document calls or signals. All environments share these names.
-fn called_in(document: &[u8]) -> Vec<ResourceId> {
-    let version: Value = serde_json::from_slice(document).unwrap_or_default();
-    let nodes = version["graph"]["nodes"].as_array().into_iter().flatten();
+fn called_in(document: &Value) -> Vec<ResourceId> {
+    let nodes = document["graph"]["nodes"].as_array().into_iter().flatten();
     let calls = nodes.filter(|node| {
         let component = node["componentId"]
             .as_str()
