@@ -11,14 +11,16 @@
 use std::collections::BTreeSet;
 
 use tidemill_api::v1::{Alert, Resource, resource::Spec};
-use tidemill_flow::Builtin;
 use tidemill_rows::table::{
     DeploymentRow, FlowStatus, FlowVersionRow, flow_version_key, private_flow_of_key,
     private_flows_prefix,
 };
 use tidemill_types::{FlowId, Scope, TenantId, Timestamp, limits::FLOW_OWNERS_MAX};
 
-use super::{Catalog, publish::parse_draft};
+use super::{
+    Catalog,
+    connections::{called_in, json_of},
+};
 use crate::{
     DecideError, Rejection,
     resource::{Resources, id, micros},
@@ -186,21 +188,13 @@ impl Catalog {
         version: u32,
         rows: &dyn Rows,
     ) -> Result<BTreeSet<String>, Damage> {
-        let mut names = BTreeSet::new();
         let version: Option<FlowVersionRow> =
             self.writes.read(rows, &flow_version_key(flow, version))?;
-        let Some(Ok(document)) = version.map(|version| parse_draft(flow, &version.document)) else {
-            return Ok(names);
+        let Some(version) = version else {
+            return Ok(BTreeSet::new());
         };
-        for node in &document.graph.nodes {
-            if let Some(Builtin::Subflow | Builtin::Signal) =
-                Builtin::from_component(&node.component_id)
-                && let Some(name) = node.fields.get("flow").and_then(|name| name.as_str())
-            {
-                names.insert(name.to_owned());
-            }
-        }
-        Ok(names)
+        let document = json_of(&version.document);
+        Ok(called_in(&document).map(str::to_owned).collect())
     }
 
     /// Returns whether an account exists, and has existed at this time. A new account can have the name of a deleted one.

@@ -300,7 +300,8 @@ impl Catalog {
             {
                 let document = json_of(&version.document);
                 used.extend(connections_in(&document, &found.environment));
-                used.extend(called_in(&document));
+                let called = called_in(&document).filter(|name| fits_in_key(name));
+                used.extend(called.map(name_of_flow));
             }
         }
         let reference = |used| ReferenceId {
@@ -390,7 +391,7 @@ fn is_foreign(node: &FlowNode) -> bool {
 }
 
 /// Reads a stored document as plain JSON, because a draft does not have to be a valid flow.
-fn json_of(document: &[u8]) -> Value {
+pub(super) fn json_of(document: &[u8]) -> Value {
     serde_json::from_slice(document).unwrap_or_default()
 }
 
@@ -405,14 +406,13 @@ fn connections_in(document: &Value, environment: &str) -> Vec<ResourceId> {
             .into_iter()
             .chain(second)
     });
-    // A name with control characters belongs to no resource, and has no place in a key.
-    let names = names.filter(|name| !name.is_empty() && !name.chars().any(char::is_control));
+    let names = names.filter(|name| fits_in_key(name));
     let id = |name| resource::id::<Connection>(&qualified(name, environment));
     names.map(id).collect()
 }
 
 /// Returns the names of the flows that a document calls or signals. All environments share these names.
-fn called_in(document: &Value) -> Vec<ResourceId> {
+pub(super) fn called_in(document: &Value) -> impl Iterator<Item = &str> {
     let nodes = document["graph"]["nodes"].as_array().into_iter().flatten();
     let calls = nodes.filter(|node| {
         let component = node["componentId"]
@@ -420,9 +420,12 @@ fn called_in(document: &Value) -> Vec<ResourceId> {
             .and_then(Builtin::from_component);
         matches!(component, Some(Builtin::Subflow | Builtin::Signal))
     });
-    let names = calls.filter_map(|node| node["fields"]["flow"].as_str());
-    let names = names.filter(|name| !name.is_empty() && !name.chars().any(char::is_control));
-    names.map(name_of_flow).collect()
+    calls.filter_map(|node| node["fields"]["flow"].as_str())
+}
+
+/// A name that is empty or has control characters belongs to no resource, and has no place in a key.
+fn fits_in_key(name: &str) -> bool {
+    !name.is_empty() && !name.chars().any(char::is_control)
 }
 
 fn name_of_flow(name: &str) -> ResourceId {
