@@ -167,54 +167,90 @@ impl Catalog {
         if !row.owners.is_private {
             return Ok(());
         }
-        let resources = Resources::new(row.tenant, &self.writes, rows);
-        let reaches = |environment: &str, account: &str, others: &[String], since: Timestamp| {
-            let mut is_open = row.deployment_in(id, environment).is_some();
-            for name in others.iter().map(String::as_str).chain([account]) {
-                is_open = is_open
-                    && row.owners.accounts.iter().any(|owner| owner == name)
-                    && self.exists_since(row.tenant, name, since, rows)?;
-            }
-            Ok::<_, Damage>(is_open)
+        let user = match self.caller_that_reaches(id, row, rows)? {
+            Some(caller) => Some(caller),
+            None => self.alert_that_reaches(id, row, rows)?,
         };
-        let mut user = None;
-        for alert in alerts_that_start(&row.name, resources)? {
-            let environment = resources.environment_of(&alert.name)?;
-            let since = alert.updated_at.as_ref().map(micros).unwrap_or_default();
-            if reaches(environment, &alert.updated_by, &[], since)? {
-                user = Some(resource::id::<Alert>(&alert.name));
-                break;
-            }
-        }
-        // With a limit, callers that do not count could hide one that does.
-        for caller in resources.users_of(&name_of_flow(&row.name), usize::MAX)? {
-            // A leader with an older release leaves these references behind when it stops a flow.
-            let found = resources.flow(&caller.name)?;
-            let it = resources.deployment(found.and_then(|it| it.deployment_id()))?;
-            let runs_for = |version: u32, account: &str, others: &[String]| {
-                let is_open = reaches(&it.environment, account, others, it.updated_at)?;
-                Ok::<_, Damage>(version > 0 && is_open)
-            };
-            if runs_for(it.version, &it.started_by, &it.co_starters)?
-                || runs_for(
-                    it.previous,
-                    &it.previous_started_by,
-                    &it.previous_co_starters,
-                )?
-            {
-                user = Some(caller);
-                break;
-            }
-        }
         let Some(user) = user else {
             return Ok(());
         };
+        let resources = Resources::new(row.tenant, &self.writes, rows);
         Err(Rejection::ResourceInUse {
             kind: "the name of the private flow",
             name: row.name.clone(),
             by: user_name(scope, resources, &user)?,
         }
         .into())
+    }
+
+    /// Returns the first deployment with a running version that can call or signal a private flow.
+    fn caller_that_reaches(
+        &self,
+        id: FlowId,
+        row: &FlowRow,
+        rows: &dyn Rows,
+    ) -> Result<Option<ResourceId>, Damage> {
+        let resources = Resources::new(row.tenant, &self.writes, rows);
+        // With a limit, callers that do not count could hide one that does.
+        for caller in resources.users_of(&name_of_flow(&row.name), usize::MAX)? {
+            // A leader with an older release leaves these references behind when it stops a flow.
+            let found = resources.flow(&caller.name)?;
+            let it = resources.deployment(found.and_then(|it| it.deployment_id()))?;
+            if row.deployment_in(id, &it.environment).is_none() {
+                continue;
+            }
+            for (version, starter, others) in [
+                (it.version, &it.started_by, &it.co_starters),
+                (
+                    it.previous,
+                    &it.previous_started_by,
+                    &it.previous_co_starters,
+                ),
+            ] {
+                if version > 0 && self.are_owners(row, starter, others, it.updated_at, rows)? {
+                    return Ok(Some(caller));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the first alert that can start a private flow.
+    fn alert_that_reaches(
+        &self,
+        id: FlowId,
+        row: &FlowRow,
+        rows: &dyn Rows,
+    ) -> Result<Option<ResourceId>, Damage> {
+        let resources = Resources::new(row.tenant, &self.writes, rows);
+        for alert in alerts_that_start(&row.name, resources)? {
+            let environment = resources.environment_of(&alert.name)?;
+            let since = alert.updated_at.as_ref().map(micros).unwrap_or_default();
+            if row.deployment_in(id, environment).is_some()
+                && self.are_owners(row, &alert.updated_by, &[], since, rows)?
+            {
+                return Ok(Some(resource::id::<Alert>(&alert.name)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether `account` and all `others` own a flow, and have existed at this time.
+    fn are_owners(
+        &self,
+        row: &FlowRow,
+        account: &str,
+        others: &[String],
+        since: Timestamp,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        for name in others.iter().map(String::as_str).chain([account]) {
+            let is_listed = row.owners.accounts.iter().any(|owner| owner == name);
+            if !is_listed || !self.exists_since(row.tenant, name, since, rows)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Adds the references of a new flow to its connections.
