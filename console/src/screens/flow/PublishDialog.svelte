@@ -16,7 +16,7 @@
   import type { Draft } from './draft.svelte'
   import { hasOpenWebhook } from './open-webhook'
   import { Review } from './review.svelte'
-  import { startVersion } from './start-version'
+  import { lastStarted, startVersion } from './start-version'
 
   interface Props {
     flow: Flow
@@ -51,8 +51,7 @@
   const where = $derived(environments.areSeveral && canDeploy ? ` in ${flow.environment || DEFAULT}` : '')
 
   const flowId = $derived(reference(flow))
-  // A leader with an older release tells only the active version.
-  const last = $derived(flow.lastActiveVersion || flow.activeVersion)
+  const last = $derived(lastStarted(flow))
   /** The version that ran last, unless `changes` compares with it. Somebody else may have published the later ones. */
   const older = $derived(canDeploy && isAllowed && last !== flow.latestVersion ? last : 0)
   const olderName = $derived(

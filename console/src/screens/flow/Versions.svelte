@@ -21,7 +21,7 @@
   import CodeEditor from './CodeEditor.svelte'
   import Differences from './Differences.svelte'
   import type { Draft } from './draft.svelte'
-  import { startVersion } from './start-version'
+  import { lastStarted, startVersion } from './start-version'
 
   interface Props {
     flow: Flow
@@ -52,8 +52,7 @@
       ? (await flows.getFlowVersion({ flow: reference(flow), version }, { signal })).version
       : undefined
   }
-  // A leader with an older release tells only the active version.
-  const last = $derived(flow.lastActiveVersion || flow.activeVersion)
+  const last = $derived(lastStarted(flow))
   /** Versions between the one that ran last and a newer one must not hide their changes. An older one shows its own. */
   const base = $derived(last > 0 && last < chosen ? last : chosen - 1)
   const shown = load(

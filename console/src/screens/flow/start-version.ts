@@ -15,3 +15,6 @@ export async function startVersion(flow: Flow, version: number, requestId: strin
   if (from) await flows.deployFlow({ ...request, from })
   else await flows.startFlow(request)
 }
+
+/** Returns the version that runs or ran last, or 0. A leader with an older release tells only the active version. */
+export const lastStarted = (flow: Flow) => flow.lastActiveVersion || flow.activeVersion
