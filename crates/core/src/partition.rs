@@ -4,9 +4,8 @@
 //! leader can rebuild all of it. [`recover`](Decider::recover) reads the queues and leases from rows, other rows are
 //! read when they are needed, and gateways report their worker sessions again.
 //!
-//! Each command has its own file. Code that several commands share is in `steps`, `routing`, `failure` and `work`.
-
-// Long because: it has the state of a partition, and one line or arm for each of its commands.
+//! Each command has its own file, to which `commands` passes it. Code that several commands share is in `steps`,
+//! `routing`, `failure` and `work`.
 
 mod activity;
 mod alerts;
@@ -19,8 +18,10 @@ mod builtin;
 mod calls;
 mod cancel;
 mod checkpoints;
+mod commands;
 mod complete;
 mod concurrency;
+mod config;
 mod copies;
 mod delete;
 mod disk_use;
@@ -60,19 +61,11 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemill_rows::{
-    EncodedBatch, Epoch,
-    journal::{NewRecord, SaltSeed},
-    table::QueueRow,
-};
+use tidemill_rows::{EncodedBatch, Epoch, journal::NewRecord, table::QueueRow};
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId, StepId, Timestamp,
     level::{Feature, Levels},
-    limits::{
-        BACKLOG_DEFAULT, EXECUTIONS_HYDRATED_MAX, FLOW_BACKLOG_DEFAULT, LEDGER_KEPT_MS_DEFAULT,
-        MESSAGE_BYTES_DEFAULT, MESSAGES_KEPT_BYTES_MAX, OUTAGE_MS_MAX, START_REQUEST_KEPT_MS,
-        STEPS_KEPT_MAX,
-    },
+    limits::{EXECUTIONS_HYDRATED_MAX, OUTAGE_MS_MAX},
     text::truncate,
 };
 
@@ -101,6 +94,7 @@ pub use self::{
     backlog::Backlog,
     budget::BatchLimits,
     checkpoints::has_attempt,
+    config::PartitionConfig,
     copies::replacement_of,
     logs::attempt_log,
     subject::{Forecast, Subject},
@@ -110,66 +104,11 @@ pub use self::{
 use crate::{
     Culprit, DecideError, Decider, HeldSteps, Lane, Owner,
     command::{CompletionStatus, PartitionCommand, PartitionEffect, PartitionReply},
-    journal::{self, ChangeJournal},
+    journal::ChangeJournal,
     jumps::Jumps,
     quarantine::{Aside, contain},
     write_buffer::{Damage, Rows, WriteBuffer},
 };
-
-/// Limits and retention times of a partition.
-#[derive(Clone, Debug)]
-pub struct PartitionConfig {
-    /// Maximum size of a message.
-    pub message_bytes_max: usize,
-    /// Retention of a finished execution, if its flow does not set one.
-    pub retention_ms: u64,
-    /// Limits of one batch.
-    pub batch: BatchLimits,
-    /// How long the partition remembers a deleted flow.
-    /// During this time, it rejects delayed `Arm` commands for the flow.
-    pub deleted_flow_kept_ms: u64,
-    /// For how long the partition remembers the id of a request that has started an execution, at least.
-    pub start_request_kept_ms: u64,
-    /// Retention of the rows in a schedule's ledger.
-    pub ledger_kept_ms: u64,
-    /// Maximum number of pending steps of one flow. At this number, starts and redrives of the flow are rejected.
-    pub flow_backlog_max: usize,
-    /// Maximum number of pending steps of all flows.
-    /// Above half of this number, only flows below an equal share may start.
-    pub backlog_max: usize,
-    /// Maximum total size of the messages that are kept in memory for later steps.
-    pub messages_kept_bytes_max: usize,
-    /// Number of steps whose rows are kept in memory.
-    pub steps_kept_max: usize,
-    /// A secret of this process, from which the salts of journal records are derived.
-    pub journal_salts: SaltSeed,
-    /// The build of the server. What another build has set aside, this one tries again.
-    pub build: String,
-    /// The rows may be those of an old copy of a disk, so the tasks of their leases may have run and ended since.
-    pub may_be_old: bool,
-}
-
-impl Default for PartitionConfig {
-    fn default() -> Self {
-        const HOUR_MS: u64 = 60 * 60 * 1_000;
-        const SEVEN_DAYS_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
-        Self {
-            message_bytes_max: MESSAGE_BYTES_DEFAULT,
-            retention_ms: SEVEN_DAYS_MS,
-            batch: BatchLimits::default(),
-            deleted_flow_kept_ms: HOUR_MS,
-            start_request_kept_ms: START_REQUEST_KEPT_MS,
-            ledger_kept_ms: LEDGER_KEPT_MS_DEFAULT,
-            flow_backlog_max: FLOW_BACKLOG_DEFAULT,
-            backlog_max: BACKLOG_DEFAULT,
-            messages_kept_bytes_max: MESSAGES_KEPT_BYTES_MAX,
-            steps_kept_max: STEPS_KEPT_MAX,
-            journal_salts: SaltSeed::default(),
-            build: String::new(),
-            may_be_old: false,
-        }
-    }
-}
 
 /// The state of one partition on its leader.
 #[derive(Debug)]
@@ -516,111 +455,6 @@ impl Decider for Partition {
 }
 
 impl Partition {
-    /// Carries out one command. The work that it makes possible follows in [`handle`](Decider::handle).
-    fn carry_out(
-        &mut self,
-        command: PartitionCommand,
-        rows: &dyn Rows,
-    ) -> Result<PartitionReply, DecideError> {
-        match command {
-            PartitionCommand::Start(command) => self.start(command, rows),
-            PartitionCommand::StartTrial(command) => self.start_trial(command, rows),
-            PartitionCommand::Cancel(command) => self.cancel(command, rows),
-            PartitionCommand::Redrive(command) => self.redrive(command, rows),
-            PartitionCommand::Repair(command, repair) => {
-                self.redrive_with(command, Some(repair), rows)
-            }
-            PartitionCommand::Delete(command) => self.delete(command, rows),
-            PartitionCommand::Answer(command) => self.answer(command, rows),
-            PartitionCommand::Signal(command) => self.send_signal(command, rows),
-            PartitionCommand::SetPlace(command) => self.set_place(command, rows),
-            PartitionCommand::Checkpoint(command) => self.save_checkpoint(command, rows),
-            PartitionCommand::Complete(command) => {
-                let (session, task) = (command.session, command.task);
-                let status = self.complete(command, rows)?;
-                self.effects.push(PartitionEffect::Completed {
-                    session,
-                    task,
-                    status: status.clone(),
-                });
-                Ok(PartitionReply::Completed(status))
-            }
-            PartitionCommand::Call(message) => {
-                self.receive_call(&message, rows)?;
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::Renew(command) => {
-                let held = self.renew(&command, rows)?;
-                Ok(PartitionReply::Renewed { held })
-            }
-            PartitionCommand::Session(update) => {
-                self.update_session(update);
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::GatewayRoom {
-                gateway,
-                room,
-                read,
-            } => {
-                self.work.set_gateway_room(gateway, room, read);
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::GatewayGone { gateway } => {
-                self.work.set_time(self.writes.now());
-                self.work.forget_gateway(gateway);
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::EndTokens { ended, limited } => Ok(PartitionReply::LeaseTokens(
-                self.work.end_tokens(&ended, &limited),
-            )),
-            PartitionCommand::ListComponents { scope, environment } => Ok(
-                PartitionReply::Components(self.list_components(&scope, &environment, rows)?),
-            ),
-            PartitionCommand::RouteAgents { revision, routes } => {
-                self.work.route_agents(revision, routes, self.writes.now());
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::SetAlerts {
-                revision,
-                alerts,
-                console,
-            } => {
-                self.set_alerts(revision, &alerts, console);
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::ListAgents { tenant, names } => {
-                let agents = names.iter().map(|name| self.work.presence(tenant, name));
-                Ok(PartitionReply::Agents(agents.collect()))
-            }
-            PartitionCommand::Arm(command) => self.arm(command, rows),
-            PartitionCommand::Disarm(command) => self.disarm(command, rows),
-            PartitionCommand::ChangeSchedule(command) => self.change_schedule(command, rows),
-            PartitionCommand::Backfill(command) => self.backfill(command, rows),
-            PartitionCommand::ChangeJournal(change) => {
-                journal::change(&mut self.writes, change, rows)?;
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::ClockJumped { by_ms } => Ok(self.clock_jumped(by_ms)),
-            PartitionCommand::SetTimeBack { to } => Ok(self.set_time_back(to)),
-            PartitionCommand::Restarted(panic) => {
-                self.note_restart(panic, rows)?;
-                Ok(PartitionReply::Nothing)
-            }
-            PartitionCommand::Forget { flow, tenant } => Ok(self.forget(tenant, flow, rows)?),
-            PartitionCommand::ChangeOwners {
-                flow,
-                tenant,
-                name,
-                owners,
-                environment,
-            } => Ok(self.change_owners(
-                flow,
-                armed::unarmed(tenant, name, owners, environment),
-                rows,
-            )?),
-        }
-    }
-
     /// Returns true if no step at all may begin.
     const fn holds_all_steps(&self) -> bool {
         matches!(self.held, HeldSteps::All(_))

@@ -64,7 +64,9 @@ use tidemill_rows::{
         execution_key, message_key, step_of_key, steps_prefix,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, PartitionId, Scope, TaskId, TenantId, Timestamp};
+use tidemill_types::{
+    ExecutionId, FlowId, PartitionId, Scope, TaskId, TenantId, Timestamp, limits::STEPS_KEPT_MAX,
+};
 
 use super::*;
 use crate::{Rejection, command::*, memory::MemoryRows, write_buffer::Rows};
