@@ -41,7 +41,7 @@ const SYSTEM_READERS: &[&str] = &[
     // Shares the disk between tenants.
     "server/src/boot/space.rs",
     // Reads the accounts before the first request.
-    "server/src/boot.rs",
+    "server/src/boot/membership.rs",
     // Archives the journal.
     "server/src/journal.rs",
     // Starts and stops the flows of all tenants.
