@@ -397,7 +397,7 @@ mod tests {
     use hyper::service::service_fn;
     use hyper_util::{rt::TokioIo, server::conn::auto::Builder};
     use tokio::{
-        io::{AsyncWriteExt as _, copy, duplex, sink, split},
+        io::{AsyncWriteExt as _, DuplexStream, copy, duplex, sink, split},
         sync::mpsc,
         time::timeout,
     };
@@ -411,19 +411,34 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, stream][..], content].concat()
     }
 
+    /// Returns the preface of a connection and its first frame, an empty SETTINGS.
+    fn opening() -> Vec<u8> {
+        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, &[])].concat()
+    }
+
+    fn post(stream: u8) -> Vec<u8> {
+        frame(HEADERS, stream, &[0x83, 0x86, 0x84])
+    }
+
+    /// Wraps the server's end of a connection, so that its frames are counted.
+    fn counted(server: DuplexStream) -> (Answers, Arc<Requests>, TokioIo<Frames<DuplexStream>>) {
+        let answers = Answers::new(Arc::default());
+        let requests = Requests::new(Buffer::new(&answers, [192, 0, 2, 1].into()));
+        let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+        (answers, requests, server)
+    }
+
     #[tokio::test(start_paused = true)]
     async fn connection_that_resets_its_streams_waits_for_their_tasks() {
-        let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, &[])].concat();
+        let mut sent = opening();
         for stream in (1..=u8::MAX).step_by(2) {
-            sent.extend(frame(HEADERS, stream, &[0x83, 0x86, 0x84]));
+            sent.extend(post(stream));
             // RST_STREAM with the reason CANCEL.
             sent.extend(frame(3, stream, &[0, 0, 0, 8]));
         }
         let (mut client, server) = duplex(64 * 1024);
         client.write_all(&sent).await.expect("sent");
-        let buffer = Buffer::new(&Answers::new(Arc::default()), [127, 0, 0, 1].into());
-        let requests = Requests::new(buffer);
-        let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+        let (_, requests, server) = counted(server);
         let (passed, mut queued) = mpsc::channel(256);
         let service = service_fn(move |request: Request<Incoming>| {
             drop(requests.receive(request.into_body()));
@@ -445,18 +460,15 @@ mod tests {
     #[tokio::test]
     async fn body_that_is_reset_without_an_error_is_not_whole() {
         let sent = [
-            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
-            frame(4, 0, &[]),
-            frame(HEADERS, 1, &[0x83, 0x86, 0x84]),
+            opening(),
+            post(1),
             frame(DATA, 1, b"amount=10"),
             // RST_STREAM with the reason NO_ERROR.
             frame(3, 1, &[0; 4]),
         ];
         let (mut client, server) = duplex(1_024);
         client.write_all(&sent.concat()).await.expect("sent");
-        let answers = Answers::new(Arc::default());
-        let requests = Requests::new(Buffer::new(&answers, [192, 0, 2, 1].into()));
-        let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+        let (answers, requests, server) = counted(server);
         let (sender, mut bodies) = mpsc::channel(1);
         let service = service_fn(move |request: Request<Incoming>| {
             let body = requests.receive(request.into_body());
@@ -471,11 +483,8 @@ mod tests {
 
     #[tokio::test]
     async fn frames_count_for_their_request_until_it_is_read_or_dropped() {
-        let post = |stream| frame(HEADERS, stream, &[0x83, 0x86, 0x84]);
         let sent = [
-            b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
-            // SETTINGS.
-            frame(4, 0, &[]),
+            opening(),
             post(1),
             // hyper rejects this request, because it has no method.
             frame(HEADERS, 3, &[0x86, 0x84]),
@@ -489,10 +498,8 @@ mod tests {
         ]
         .concat();
         for read_bytes in [1, 7, 100, sent.len()] {
-            let answers = Answers::new(Arc::default());
-            let requests = Requests::new(Buffer::new(&answers, [192, 0, 2, 1].into()));
             let (client, server) = duplex(read_bytes);
-            let server = TokioIo::new(Frames::new(server, Arc::clone(&requests), true));
+            let (answers, requests, server) = counted(server);
             // Has room for all requests.
             let (sender, mut bodies) = mpsc::channel::<Received>(4);
             let for_bodies = Arc::clone(&requests);
