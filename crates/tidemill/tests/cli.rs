@@ -533,3 +533,20 @@ fn cli_page_names_every_command() {
         }
     }
 }
+
+#[test]
+fn node_with_join_cannot_create_a_cluster() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("node.toml");
+    let data_dir = folder.path().join("data");
+    let config = format!(
+        "cluster_name = \"c\"\nnode_id = 4\ndata_dir = {data_dir:?}\n[cluster]\njoin = \"127.0.0.1:7470\"\n"
+    );
+    std::fs::write(&file, config).expect("written");
+    let file = file.display().to_string();
+    let output = tidemill(&["cluster", "create", "--config", &file]);
+    ends(&output, 2);
+    let said = err(&output);
+    assert!(said.contains("node 4 cannot create a cluster"), "{said}");
+    assert!(said.contains("`tidemill cluster add`"), "{said}");
+}

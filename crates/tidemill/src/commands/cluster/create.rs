@@ -55,10 +55,21 @@ impl Create {
     }
 }
 
-/// Only the node with the lowest id creates the cluster.
+/// Only the node with the lowest id creates the cluster. A node with `join` would ignore the request.
 fn check_first(config: &Config) -> Result<(), Failure> {
-    let ClusterStart::Bootstrap(members) = &config.cluster else {
-        return Ok(());
+    let members = match &config.cluster {
+        ClusterStart::Alone => return Ok(()),
+        ClusterStart::Bootstrap(members) => members,
+        ClusterStart::Join(via) => {
+            let text = format!(
+                "node {} cannot create a cluster, because its configuration has `join = {via:?}`",
+                config.node_id
+            );
+            return Err(Failure::usage(text).hint(
+                "to add this node to the existing cluster, run `tidemill cluster add`; for a new cluster, replace `join` with \
+                 the list `bootstrap`, and restart the node",
+            ));
+        }
     };
     let first = members.iter().map(|member| member.id).min();
     match first.filter(|first| *first < config.node_id) {
