@@ -299,6 +299,9 @@ impl From<ClientError> for Failure {
 
 fn hint(error: &ClientError) -> String {
     match &error.kind {
+        ErrorKind::Unreachable if error.message.contains("certificate expired") => {
+            "check the clock of this machine; if that is right, renew the node's certificate (docs/certificates.md, \"Understand an error\")".to_owned()
+        }
         ErrorKind::Unreachable if error.message.contains("certificate") => {
             "docs/certificates.md, \"Understand an error\", explains it; --ca or TIDEMILL_CA names the ca.pem of the cluster".to_owned()
         }
@@ -409,6 +412,8 @@ mod tests {
                 "certificate expired",
                 "certificates.md",
             ),
+            ("https://10.0.0.1:7450", "certificate expired", "the clock"),
+            ("https://10.0.0.1:7450", "invalid peer certificate", "--ca"),
         ] {
             let text = unreachable(endpoint, message);
             assert!(text.contains(hint), "{text}");

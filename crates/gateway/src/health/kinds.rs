@@ -31,8 +31,6 @@ macro_rules! kinds {
     };
 }
 
-const RENEW_CERTIFICATES: &str = "run `tidemill cert renew`, and copy the new files to the nodes";
-
 kinds! {
     Stopping "stopping" false true "wait until it runs again";
     Excluded "excluded" true true "";
@@ -79,8 +77,9 @@ kinds! {
     NoVote "no_vote" true true "if `tidemill cluster remove` or `add` has ended, run it again at another node";
     AddressesSwapped "addresses_swapped" false false "run `tidemill cluster add` again with the right ones";
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
-    CertificateEnds "certificate_ends" false false RENEW_CERTIFICATES;
-    CertificateEnded "certificate_ended" true false RENEW_CERTIFICATES;
+    CertificateEnds "certificate_ends" false false "run `tidemill cert renew`, and copy the new files to the nodes";
+    CertificateEnded "certificate_ended" true false
+        "check its clock; if that is right, run `tidemill cert renew`, and copy the new files to the nodes";
     CertificateUnused "certificate_unused" false false "correct the files: the node cannot start again with them";
     CertificateRejected "certificate_rejected" true false
         "restart nothing: first correct the files of both nodes (docs/certificates.md, \"Understand an error\")";

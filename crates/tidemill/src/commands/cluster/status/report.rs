@@ -1,6 +1,8 @@
 //! Makes one picture of the cluster from the answers of all nodes. The nodes decide what is wrong (`gateway/health.rs`); this
 //! file only puts their lists together.
 
+mod clock;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -330,6 +332,7 @@ impl<'a> Report<'a> {
                 }
                 problem
             });
+            let problem = self.doubt_clock(status, problem);
             // Several nodes report the same problem of the cluster.
             if !problems.contains(&problem) {
                 problems.push(problem);

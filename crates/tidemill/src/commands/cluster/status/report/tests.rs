@@ -354,3 +354,38 @@ fn little_free_space_is_shown_in_mib() {
     };
     assert_eq!(disk(&status), "40 MiB of 2.0 GiB");
 }
+
+#[test]
+fn clock_is_named_when_a_node_takes_valid_certificates_for_expired() {
+    let named = |name: &str, text: &str| ClusterProblem {
+        name: name.to_owned(),
+        ..of(1, text, "renew")
+    };
+    let rejected = |why: &str| {
+        let text = format!("it does not accept the certificate of node 2 ({why})");
+        named("certificate_rejected", &text)
+    };
+    let reported = vec![
+        named("certificate_ended", "its certificate has ended"),
+        rejected("certificate expired"),
+        rejected("UnknownIssuer"),
+    ];
+    let mut all = answers();
+    all[0].problems.clone_from(&reported);
+    all[1].problems.clear();
+    for (status, days) in all.iter_mut().zip([300, 200]) {
+        status.certificate_ends_at.get_or_insert_default().seconds = days * 24 * 60 * 60;
+    }
+    let answers = Answers::new(all, BTreeMap::new());
+    let problems = report(&answers).problems();
+    for (problem, evidence) in problems.iter().zip(["300 days left", "200 days left"]) {
+        let ClusterProblem { text, remedy, .. } = problem;
+        assert!(text.starts_with("its clock may be ahead: "), "{text}");
+        assert!(text.contains(evidence), "{text}");
+        assert!(remedy.starts_with("check both clocks"), "{remedy}");
+    }
+    assert_eq!(problems[2], reported[2]);
+
+    let later = Report::new(&answers, Timestamp(301 * DAY_MICROS)).expect("an answer");
+    assert_eq!(later.problems(), reported, "they have really expired");
+}
