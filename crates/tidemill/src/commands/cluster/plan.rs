@@ -63,9 +63,20 @@ pub fn json(partition: &PartitionStatus) -> Value {
 }
 
 fn named(nodes: &[u64]) -> String {
-    let ids: Vec<String> = nodes.iter().map(u64::to_string).collect();
-    let noun = if ids.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", ids.join(", "))
+    let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", numbers(nodes))
+}
+
+/// Returns a list such as `1, 2, 5 to 9`.
+pub fn numbers(ids: &[u64]) -> String {
+    let mut parts = Vec::new();
+    for run in ids.chunk_by(|id, next| id.checked_add(1) == Some(*next)) {
+        match run {
+            [first, _, _, .., last] => parts.push(format!("{first} to {last}")),
+            _ => parts.extend(run.iter().map(u64::to_string)),
+        }
+    }
+    parts.join(", ")
 }
 
 #[cfg(test)]

@@ -22,9 +22,10 @@ use crate::{
     table::{Style, printable},
 };
 
+mod notes;
 mod report;
 
-use report::{Answers, Report, line};
+use report::{Answers, Report};
 
 /// Maximum time for the answer of a node. The node itself needs up to half a second to look for the others.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -70,12 +71,12 @@ impl Status {
         if !problems.is_empty() {
             output.line("")?;
         }
-        for problem in problems {
-            let style = match problem.urgent {
+        for (is_urgent, line) in notes::lines(&problems) {
+            let style = match is_urgent {
                 true => Style::Red,
                 false => Style::Yellow,
             };
-            output.line(style.paint(&printable(&line(&problem)), output.color))?;
+            output.line(style.paint(&printable(&line), output.color))?;
         }
         verdict
     }

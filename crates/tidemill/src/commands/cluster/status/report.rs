@@ -552,19 +552,6 @@ fn problem(problem: &ClusterProblem) -> Value {
     })
 }
 
-/// Returns a problem as one line for people.
-pub fn line(problem: &ClusterProblem) -> String {
-    let ClusterProblem { text, remedy, .. } = problem;
-    let node = match problem.node {
-        0 => String::new(),
-        node => format!("node {node}: "),
-    };
-    match remedy.as_str() {
-        "" => format!("{node}{text}"),
-        remedy => format!("{node}{text}: {remedy}"),
-    }
-}
-
 fn version(status: &GetStatusResponse) -> String {
     match status.commit.as_str() {
         "" => status.version.clone(),

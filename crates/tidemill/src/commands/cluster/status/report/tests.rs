@@ -2,7 +2,7 @@
 
 use tidemill_sdk::api::GetStatusResponse as Status;
 
-use super::*;
+use super::{super::notes::line, *};
 
 fn member(id: u64, reachable: bool) -> Member {
     Member {
