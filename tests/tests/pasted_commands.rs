@@ -10,6 +10,7 @@ const HARMLESS: [&str; 5] = ["execution", "id", "node", "version", "word"];
 /// The other placeholders that need no quotes, with their files.
 const CHECKED: &[(&str, &str)] = &[
     // The server makes these ids, numbers and options.
+    ("core/src/catalog/authors.rs", "revision"),
     ("core/src/catalog/deploy.rs", "remedy"),
     ("core/src/partition/alerts/text.rs", "options"),
     ("core/src/rejection.rs", "deployment"),

@@ -7,6 +7,7 @@
 mod acting;
 mod apply;
 mod aside;
+mod authors;
 mod config;
 mod connections;
 mod deploy;

@@ -52,7 +52,7 @@ pub use self::{
 pub(crate) use self::{
     alert::alerts_that_start,
     connection::keeps_tokens,
-    grant::{has_lost_access, permissions_of_account},
+    grant::{has_limited_grant, has_lost_access, permissions_of_account},
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
     settings::{SET_AGAIN, check_given_secrets},

@@ -301,6 +301,33 @@ async fn refused_start_publishes_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_of_oih_rejects_the_changes_of_a_developer_in_staging() -> Result<()> {
+    let guarded = with_flows().await?;
+    grant(&guarded, &[("developer", "staging")]).await?;
+    let (_, eve) = token_of_eve(&guarded).await?;
+    let applied = eve.apply(&HOOK.replace("hook,", "planted,")).await?;
+    let flow = applied.flow.unwrap_or_default().id;
+    let line = format!("POST /flows/{flow}/start?requireWorkers=false");
+    eve.send(PublishFlowRequest {
+        flow,
+        ..Default::default()
+    })
+    .await?;
+    // The route takes another path for a caller who may not publish.
+    let of_operator = vec!["flows.read", "flows.control"];
+    let admin = guarded.limited("oih", Vec::new()).await?;
+    let operator = guarded.limited("operator", of_operator).await?;
+    let address = &guarded.cluster.node(1).http;
+    for token in [admin, operator] {
+        let bearer = format!("Bearer {token}");
+        let answer = http::send(address, &line, &[("authorization", &bearer)], b"").await?;
+        let text = answer.json().to_string();
+        ensure!(answer.status == 400 && text.contains("user:eve"), "{text}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn viewer_of_production_sees_data_only_in_staging() -> Result<()> {
     let guarded = with_flows().await?;
     grant(&guarded, &[("developer", "staging"), ("viewer", "")]).await?;

@@ -84,9 +84,18 @@ impl Catalog {
                 }
             }
             Some((id, None)) => return Err(Rejection::FlowNotFound(id.to_string()).into()),
-            Some((_, Some(FlowIn { flow: id, row, .. }))) => {
+            Some((
+                _,
+                Some(FlowIn {
+                    flow: id, mut row, ..
+                }),
+            )) => {
                 check_revision(command.expected_revision, row.revision)?;
                 self.require_owners(scope, &row, &command.owners, rows)?;
+                // An edit of a copy names its revision. The caller's own document keeps nothing of the earlier draft.
+                if command.expected_revision == 0 {
+                    row.limited_author.clear();
+                }
                 let request_id = &command.request_id;
                 self.replace_draft(scope, id, row, draft, request_id, rows)?
             }
@@ -125,6 +134,7 @@ impl Catalog {
                 String::new()
             },
             bytes: 0,
+            limited_author: self.as_limited_author(scope, rows)?.unwrap_or_default(),
         };
         let size = BYTES_OF_ROWS + draft.json.len() + draft.source.len();
         self.resize_flow(scope, &mut row, [0, size], true, rows)?;
@@ -231,6 +241,9 @@ impl Catalog {
         };
         let changed = !is_same || !keeps_source;
         if changed {
+            let earlier = self.limited_author_of_draft(id, &row, rows)?;
+            let author = self.as_limited_author(scope, rows)?.or(earlier);
+            row.limited_author = author.unwrap_or_default();
             let known = known.map_or(0, |known| known.len());
             let kept = if keeps_source { known } else { source.len() };
             self.resize_flow(

@@ -202,8 +202,10 @@ impl Catalog {
             return Ok(before.ok_or_else(|| Rejection::invalid("back", reason))?);
         }
         if request.from.is_empty() {
-            let given = Some(request.version).filter(|version| *version > 0);
-            return Ok(given.unwrap_or(found.row.latest_version));
+            return match request.version {
+                0 => self.newest_to_start(found, rows),
+                given => Ok(given),
+            };
         }
         let from = environment::stored(&request.from);
         if from == found.environment {

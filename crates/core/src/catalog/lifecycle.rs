@@ -59,7 +59,9 @@ impl Catalog {
         }
         let found = self.find(scope, flow, rows)?;
         let version = if version == 0 {
-            found.row.latest_version
+            // A caller without the permission must learn that first.
+            require_in(scope, CONTROL, &found.environment)?;
+            self.newest_to_start(&found, rows)?
         } else {
             version
         };

@@ -31,6 +31,9 @@ impl Catalog {
         }
         let found = self.find(scope, flow, rows)?;
         check_revision(expected_revision, found.row.revision)?;
+        if expected_revision == 0 {
+            self.check_unnamed_draft(scope, &found, rows)?;
+        }
         let reply = self.publish_draft(scope, found.flow, found.row, request_id, rows)?;
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
@@ -74,6 +77,7 @@ impl Catalog {
                     document: draft,
                     content_hash: hash,
                     published_at: self.writes.now(),
+                    limited_author: row.limited_author.clone(),
                 };
                 self.writes
                     .put(flow_version_key(id, row.latest_version), version.to_bytes());

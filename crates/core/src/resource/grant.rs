@@ -155,6 +155,15 @@ pub(crate) fn permissions_of_account(
     Ok(everywhere.and(environments.get(environment).copied().unwrap_or_default()))
 }
 
+/// Returns whether a grant of an account names environments. `account` is its name in the journal.
+pub(crate) fn has_limited_grant(account: &str, resources: Resources<'_>) -> Result<bool, Damage> {
+    let Some(id) = account_id(account) else {
+        return Ok(false);
+    };
+    let grants = of_enabled_account(&id, resources)?.unwrap_or_default();
+    Ok(grants.iter().any(|grant| !grant.environments.is_empty()))
+}
+
 /// Returns the grants of an account, unless it is disabled or deleted.
 fn of_enabled_account(
     id: &ResourceId,

@@ -151,6 +151,13 @@ async fn switch_on(
     };
     if !matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting) {
         let request = match publish(caller, flow, publish_id.clone()).await {
+            Ok(0) => match answer(caller, start(0, request_id.clone())).await {
+                // The first request may have named the running version. The id is used up, as below.
+                Err(error) if is_request_id_reused(&error) => {
+                    start(flow.latest_version, request_id)
+                }
+                started => return Ok(started?.flow),
+            },
             Ok(version) => start(version, request_id),
             // The first request may have found the flow running. The id is used up, so the catalog only answers or rejects this.
             Err(error) if is_request_id_reused(&error) => start(flow.latest_version, publish_id),
@@ -173,7 +180,8 @@ async fn switch_on(
 }
 
 /// Returns the version that has the content of the draft, which may be an old one. If there is none, the caller needs the
-/// permission to publish the draft, and to use its connections.
+/// permission to publish the draft, and to use its connections. Returns 0 if the caller lacks them, and the newest version
+/// equals the draft: the caller has not named that version, so the catalog must check its authors.
 async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32, Status> {
     let request = PublishFlowRequest {
         flow: flow.id.clone(),
@@ -190,7 +198,7 @@ async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32
             // If the caller may not read versions either, the first error says more.
             let newest = answer(caller, request).await.unwrap_or_default().version;
             let same = newest.filter(|newest| newest.document == flow.document);
-            same.map(|newest| newest.version).ok_or(error)
+            same.map(|_| 0).ok_or(error)
         }
         Err(error) => Err(error),
     }

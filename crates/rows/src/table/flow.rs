@@ -50,6 +50,9 @@ stored! {
         deployments: Vec<DeployedIn> = 10,
         /// Size of its draft and versions, for the limit of its tenant. Older releases have counted nothing.
         bytes: u64 = 11,
+        /// The last account that has changed the draft with a grant for some environments, and could not start flows in
+        /// `default`. Empty if the draft contains no such changes, or if an older release has written the row.
+        limited_author: String = 12,
     }
 }
 
@@ -217,6 +220,8 @@ stored! {
         content_hash: Hash = 2,
         /// When it was published.
         published_at: Timestamp = 3,
+        /// The [`FlowRow::limited_author`] of the draft when it was published.
+        limited_author: String = 4,
     }
 }
 

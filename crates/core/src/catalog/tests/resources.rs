@@ -3,6 +3,7 @@
 mod account_names;
 mod account_tokens;
 mod agents;
+mod authors;
 mod connections;
 mod demoted;
 mod deploying;

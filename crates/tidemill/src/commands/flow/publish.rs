@@ -12,6 +12,9 @@ use crate::{context::Context, failure::Failure, views};
 pub struct Publish {
     /// Id or name of the flow.
     flow: String,
+    /// Publish only if the draft has this revision, which `flow get` shows.
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
     #[command(flatten)]
     request: RequestId,
 }
@@ -22,7 +25,7 @@ impl Publish {
             .send(PublishFlowRequest {
                 flow: self.flow.clone(),
                 request_id: self.request.request_id,
-                ..PublishFlowRequest::default()
+                expected_revision: self.revision.unwrap_or_default(),
             })
             .await?;
         let version = answer.version.unwrap_or_default();
