@@ -206,8 +206,12 @@ fn reached(status: &Status) -> Reached {
     let mut source = status.source();
     if source.is_none() {
         // tonic also creates such a status, without a source, if the other side is not a gRPC server or its response
-        // ends early. Only this text tells it from a server's response.
-        let lost = status.code() == Code::Unknown && status.message().contains("transport error");
+        // ends early. Only these texts tell it from a server's response.
+        let lost = match status.code() {
+            Code::Unknown => status.message().contains("transport error"),
+            Code::Internal => status.message() == "Unexpected EOF decoding stream.",
+            _ => false,
+        };
         return if lost {
             Reached::Perhaps
         } else {
@@ -297,6 +301,19 @@ mod tests {
         assert_eq!(problems.len(), 2);
         assert_eq!(problems[1].field, "/cron");
         assert!(error.to_string().contains("/cron: can never fire"));
+    }
+
+    #[tokio::test]
+    async fn answer_that_ends_within_a_message_has_an_unknown_outcome() {
+        let decoder = tonic_prost::ProstDecoder::<()>::default();
+        let body = "\0\0\0\0\x02x".to_owned();
+        let mut answer = tonic::Streaming::new_request(decoder, body, None, None);
+        let status = answer.message().await.expect_err("a byte is missing");
+        let (reached, error) = read_status(&status, "here");
+        assert_eq!(
+            (reached, error.kind),
+            (Reached::Perhaps, ErrorKind::Unknown)
+        );
     }
 
     #[test]
