@@ -105,8 +105,18 @@ function load(name) {
   }
 }
 
+/** Applies the JSONata of `nodeSettings`. A mapping that fails must not pass on the fields that it should remove. */
+function transform(message, mapping) {
+  const result = askFerryman(message, mapping);
+  if (!mapping || result !== message) return result;
+  // After an error, ferryman returns the message itself, but so does the mapping `$`. Only a failure skips the marker.
+  const marker = randomUUID();
+  if (askFerryman(message, `(${mapping}; "${marker}")`) === marker) return result;
+  throw new Fatal("TRANSFORM_FAILED", "the JSONata in nodeSettings has failed; the log of the step shows why");
+}
+
 /** Applies JSONata with the component's own ferryman, so the result is the same as in the hub. */
-function transform(message, customMapping) {
+function askFerryman(message, customMapping) {
   try {
     return requireOwn("@openintegrationhub/ferryman").transform(message, { customMapping }, false);
   } catch (error) {

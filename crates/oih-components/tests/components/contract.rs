@@ -134,6 +134,24 @@ async fn node_settings_transform_with_the_ferryman_of_the_component_and_pass_mes
 }
 
 #[tokio::test]
+async fn transform_that_fails_passes_no_message_on() {
+    let site = Site::new(&[("f", "return {data: msg.data};")]);
+    // Like the real one, this ferryman returns the message after an error. Its only valid expression is `$`.
+    let ferryman = r#"exports.transform = (message, cfg) => /^\(\$; "(.*)"\)$/.exec(cfg.customMapping)?.[1] ?? message;"#;
+    site.write(
+        "all/a/node_modules/@openintegrationhub/ferryman/index.js",
+        ferryman,
+    );
+    let host = site.host().await;
+    for when in ["before", "after"] {
+        let input = |mapping: &str| json!({ "data": "d", "nodeSettings": { "applyTransform": when, "transformFunction": mapping } });
+        assert_eq!(data(&run(&host, "f", input("$")).await), json!(["d"]));
+        let failed = run(&host, "f", input("$error()")).await;
+        assert_eq!(failed["error"]["code"], "TRANSFORM_FAILED", "{failed:#}");
+    }
+}
+
+#[tokio::test]
 async fn damaged_function_is_reported_and_leaves_the_others_alone() {
     let site = Site::new(&[("good", "return {data: 1};"), ("gone", "")]);
     fs::remove_file(site.path("all/a/lib/gone.js")).expect("it exists");
