@@ -198,6 +198,16 @@ pub async fn offset_becomes_utc_in_a_column_without_a_zone(db: &Database) {
     );
 }
 
+pub async fn postgres_stores_the_written_day_in_a_date_column(db: &Database) {
+    db.sql("CREATE TABLE written_days (at date)");
+    let rows = ["23:30:00-05:00", "00:00:00+01:00"]
+        .map(|time| json!({"at": format!("2026-02-01T{time}")}));
+    db.step("write", json!({"table": "written_days", "rows": rows}))
+        .await
+        .unwrap();
+    assert_eq!(db.sql("SELECT DISTINCT at FROM written_days"), "2026-02-01");
+}
+
 pub async fn list_is_stored_as_text_but_not_compared_with_one(db: &Database) {
     db.sql("CREATE TABLE kept (name varchar(20), tags text)");
     let run = |sql: &str| {

@@ -27,6 +27,8 @@ async fn reads_and_writes(db: Database) {
     sockets::login_and_missing_tls_are_explained(&db).await;
     if db.pick(false, true) {
         queries::backslash_escapes_whatever_the_mode_of_mariadb(&db).await;
+    } else {
+        changes::postgres_stores_the_written_day_in_a_date_column(&db).await;
     }
 }
 
