@@ -328,10 +328,12 @@ async fn restored_node_waits_only_for_addresses_that_are_not_foreign() -> Result
 async fn interrupted_drill_deletes_its_copy(cli: &Cli, backups: &Path) -> Result<()> {
     let node = damage::files(&backups.join("tables"), "", "")?.remove(0);
     let tables = damage::files(&node.join("1"), "", ".sst")?;
-    // The drill waits when it opens a pipe, so it cannot end before the signal.
+    // The drill waits when it reads a pipe that has a writer, so it cannot end before the signal.
+    let mut writers = Vec::new();
     for table in &tables {
         fs::rename(table, table.with_extension("aside"))?;
-        mkfifoat(CWD, table.as_path(), Mode::RUSR)?;
+        mkfifoat(CWD, table.as_path(), Mode::RUSR | Mode::WUSR)?;
+        writers.push(fs::File::options().read(true).write(true).open(table)?);
     }
     let folder = tempfile::tempdir()?;
     let copies = || fs::read_dir(folder.path()).map_or(0, Iterator::count);
@@ -342,6 +344,7 @@ async fn interrupted_drill_deletes_its_copy(cli: &Cli, backups: &Path) -> Result
     kill_process(Pid::from_raw(pid).context("a process id")?, Signal::TERM)?;
     let run = drill.wait_with_output().await?;
     ensure!(run.status.code() == Some(1) && copies() == 0, "{run:?}");
+    drop(writers);
     for table in &tables {
         fs::rename(table.with_extension("aside"), table)?;
     }

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use rustix::fs::{Mode, OFlags, fcntl_setfl};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -115,7 +116,7 @@ impl Folder {
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
         let path = self.root.join(name);
         let opened = path.clone();
-        let file = match self.threads.run(move || File::open(opened)).await {
+        let file = match self.threads.run(move || open(&opened)).await {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("read", &path)(error)),
@@ -150,6 +151,16 @@ impl Folder {
             .map(drop)
             .map_err(failed("delete", &self.root.join(name)))
     }
+}
+
+/// Opens a file for reading. A plain open of a pipe would wait for a writer for ever. Here, such a pipe is an empty file, which
+/// the callers report as damaged.
+fn open(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::open(path, flags, Mode::empty())?;
+    // Some file systems would otherwise fail a read that has to wait.
+    fcntl_setfl(&file, OFlags::empty())?;
+    Ok(File::from(file))
 }
 
 /// Reads the next part of a file. The part is empty at the end.
@@ -227,11 +238,20 @@ impl NewFile {
 #[cfg(test)]
 mod tests {
     use futures::poll;
-    use rustix::fs::{CWD, Mode, mkfifoat};
+    use rustix::fs::{CWD, mkfifoat};
     use tidemill_types::limits::BACKUP_FOLDER_THREADS_MAX;
     use tokio::sync::Semaphore;
 
     use super::*;
+
+    #[tokio::test]
+    async fn pipe_without_a_writer_is_read_as_an_empty_file() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = Folder::new(dir.path().to_str().expect("UTF-8"));
+        mkfifoat(CWD, dir.path().join("pipe").as_path(), Mode::RUSR).expect("a pipe");
+        let mut parts = folder.read("pipe").await.expect("opened").expect("found");
+        assert_eq!(parts.next().await, None);
+    }
 
     #[tokio::test]
     async fn hanging_calls_keep_their_permits_when_their_callers_have_gone() {
@@ -241,20 +261,22 @@ mod tests {
             root: dir.path().to_owned(),
             threads: Threads(&PERMITS),
         };
-        // Opening a pipe hangs until it has a writer.
+        // Reading a pipe hangs until its writer is closed.
         let pipe = dir.path().join("pipe");
         mkfifoat(CWD, pipe.as_path(), Mode::RUSR | Mode::WUSR).expect("a pipe");
+        let writer = File::options().read(true).write(true).open(&pipe);
+        let writer = writer.expect("opened");
         for _ in 0..BACKUP_FOLDER_THREADS_MAX {
-            let mut reading = Box::pin(folder.read("pipe"));
-            assert!(poll!(&mut reading).is_pending());
+            let mut parts = folder.read("pipe").await.expect("opened").expect("found");
+            assert!(poll!(parts.next()).is_pending());
         }
         let mut next = Box::pin(folder.create("file"));
         let (waits, free) = (poll!(&mut next).is_pending(), PERMITS.available_permits());
-        let _writer = File::options().write(true).open(&pipe).expect("opened");
+        drop(writer);
         assert!(waits && free == 0);
         let file = next.await.expect("created");
         assert_eq!(file.finish().await, Ok(()));
-        // All threads must have opened the pipe before its writer is closed.
+        // Each thread must return its permit.
         let all = PERMITS.acquire_many(BACKUP_FOLDER_THREADS_MAX as u32).await;
         drop(all.expect("never closed"));
     }

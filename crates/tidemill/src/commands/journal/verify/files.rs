@@ -78,6 +78,12 @@ impl Source {
             }
         };
         let verify = move || -> io::Result<(Verdict, Vec<Place>)> {
+            // Opening a pipe waits for a writer. That is right only if the user has named the pipe.
+            if let Self::InFolder(path, _) = &self
+                && !std::fs::metadata(path)?.is_file()
+            {
+                return Err(io::Error::other("it is not a regular file"));
+            }
             let mut found = Vec::new();
             let visit = |of: u32, place: Place| {
                 if of == partition && sought.contains(&place) {
@@ -227,7 +233,7 @@ pub async fn find_in(
         let archive = Archive::open(archive).map_err(io::Error::other)?;
         Source::InBucket(Arc::new(archive), file.file.clone())
     } else {
-        Source::Path(file.file.clone())
+        Source::InFolder(file.file.clone(), String::new())
     };
     let (verdict, found) = source.verify_and_find(partition, sought).await?;
     // Somebody could have replaced the file by one with the sought records since the first reading.
@@ -425,7 +431,21 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
     use super::*;
+
+    #[tokio::test]
+    async fn pipe_in_a_folder_is_a_problem() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let pipe = dir.path().join("pipe.jsonl.gz");
+        mkfifoat(CWD, pipe.as_path(), Mode::RUSR).expect("a pipe");
+        let places = [dir.path().display().to_string()];
+        let (_, problems) = verified(&places, true).await.expect("listed");
+        assert_eq!(problems.len(), 1);
+        assert_eq!(problems[0].file, pipe.display().to_string());
+        assert_eq!(problems[0].message, "it is not a regular file");
+    }
 
     #[test]
     fn unreadable_link_to_a_partition_is_not_skipped() {
