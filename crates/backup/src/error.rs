@@ -21,6 +21,14 @@ pub enum BackupError {
     /// A file is missing, or its content has changed.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
+    /// A newer release has written the manifest.
+    #[error("{manifest} is from a newer release: this one does not know its format {format}")]
+    Newer {
+        /// The place of the manifest.
+        manifest: String,
+        /// Its format.
+        format: u32,
+    },
     /// A file of the journal's archive is larger than it can be.
     #[error("the archive is damaged: {0}")]
     DamagedArchive(String),

@@ -47,6 +47,12 @@ pub struct Backup {
     pub partitions: Vec<PartitionCopy>,
 }
 
+/// The only field that manifests of all formats have.
+#[derive(Deserialize)]
+struct Format {
+    tidemill_backup: u32,
+}
+
 /// The copy of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionCopy {
@@ -185,6 +191,15 @@ impl Backup {
         if sum != expected {
             return Err(damaged("does not match its checksum"));
         }
+        // A newer format may have other fields, so its number is read on its own.
+        if let Ok(Format { tidemill_backup }) = serde_json::from_str(json)
+            && tidemill_backup > FORMAT
+        {
+            return Err(BackupError::Newer {
+                manifest: manifest(name),
+                format: tidemill_backup,
+            });
+        }
         let backup: Self = serde_json::from_str(json)
             .map_err(|error| damaged(&format!("cannot be read: {error}")))?;
         if backup.tidemill_backup != FORMAT {
@@ -243,4 +258,19 @@ pub(crate) fn is_place(path: &str) -> bool {
         _ => false,
     };
     is_own && partition.parse::<u32>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_of_a_newer_format_is_not_damaged() {
+        let format = FORMAT + 1;
+        let json = format!(r#"{{"tidemill_backup":{format},"partitions":"elsewhere"}}"#);
+        let sum = HEXLOWER.encode(&Sha256::digest(&json));
+        let read = Backup::decode("a", format!("{json}\n{SUM}{sum}\n").as_bytes());
+        let manifest = manifest("a");
+        assert_eq!(read, Err(BackupError::Newer { manifest, format }));
+    }
 }

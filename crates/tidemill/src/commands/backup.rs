@@ -201,6 +201,8 @@ impl From<BackupError> for Failure {
             BackupError::Damaged(_) => Self::failed("DAMAGED", text).hint(
                 "use another backup, and delete the damaged file: the next backup stores it again if it needs it",
             ),
+            BackupError::Newer { .. } => Self::failed("NEWER_FORMAT", text)
+                .hint("keep the file, and run this command with the release that has made the backup, or a later one"),
             BackupError::DamagedArchive(_) => Self::failed("DAMAGED", text),
             BackupError::Storage { .. } => Self::failed("STORAGE", text),
             BackupError::NoSpace(_) => Self::failed(NO_SPACE, text),
