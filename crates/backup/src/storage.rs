@@ -53,6 +53,13 @@ impl Storage {
         if location.is_empty() || location.contains("://") {
             return Err(wrong("use a folder, or s3://BUCKET/FOLDER"));
         }
+        // A mistyped address must not leave the only backups on the local disk.
+        let first = location.split('/').next().unwrap_or_default();
+        if first.ends_with(':') || first.to_ascii_lowercase().starts_with("s3:") {
+            return Err(wrong(
+                "use s3://BUCKET/FOLDER for a bucket, or begin the name of this folder with ./",
+            ));
+        }
         Ok(Self::Folder(Folder::new(location)))
     }
 

@@ -374,7 +374,9 @@ async fn new_files_without_a_backup_are_kept_for_a_day() {
 
 #[test]
 fn only_folders_and_buckets_are_accepted() {
-    for wrong in ["", "s3://", "s3:///folder", "http://a/b", "gs://bucket"] {
+    assert!(Backups::open("./s3:/a").is_ok() && Backups::open("at-12:00/a").is_ok());
+    let urls = ["", "s3://", "s3:///folder", "http://a/b", "gs://bucket"];
+    for wrong in urls.into_iter().chain(["s3:/a/b", "S3:a", "host:/a"]) {
         let opened = Backups::open(wrong).map(|_| ());
         let error = opened.expect_err(wrong).to_string();
         assert!(error.contains("cannot be used for backups"), "{error}");
