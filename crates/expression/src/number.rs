@@ -108,6 +108,23 @@ pub(crate) fn round(number: f64, places: i32) -> f64 {
     if result == 0.0 { 0.0 } else { result }
 }
 
+/// Returns the mantissa and the exponent of `number`. The mantissa has `digits` digits before the decimal point, and is
+/// rounded to `places` decimal places.
+pub(crate) fn scientific(number: f64, digits: i32, places: i32) -> (f64, i32) {
+    let excess = |value: f64| {
+        if value == 0.0 || !value.is_finite() {
+            0
+        } else {
+            decimal(value).2 - digits
+        }
+    };
+    let exponent = excess(number);
+    let rounded = round(shift(number, -exponent), places);
+    // Rounding can add a digit, as from 9.999 to 10.00.
+    let carry = excess(rounded);
+    (shift(rounded, -carry), exponent + carry)
+}
+
 /// Fails for what a division by zero gives, because no digits stand for it.
 pub(crate) fn finite(value: f64) -> Result<f64, crate::EvaluateError> {
     value

@@ -361,19 +361,12 @@ fn render(value: f64, picture: &Picture, symbols: &Symbols) -> String {
     };
     let mut exponent = None;
     if picture.exponent_min > 0 {
-        let most = 10_f64.powi(picture.scaling as i32);
-        let least = 10_f64.powi(picture.scaling as i32 - 1);
-        let mut power = 0;
-        if mantissa != 0.0 && mantissa.is_finite() {
-            while mantissa.abs() < least {
-                mantissa *= 10.0;
-                power -= 1;
-            }
-            while mantissa.abs() > most {
-                mantissa /= 10.0;
-                power += 1;
-            }
-        }
+        let (scaled, power) = number::scientific(
+            mantissa,
+            picture.scaling as i32,
+            picture.fraction_max as i32,
+        );
+        mantissa = scaled;
         exponent = Some(power);
     }
     let rounded = number::round(mantissa, picture.fraction_max as i32);
