@@ -223,7 +223,7 @@ impl Machine {
             u64::try_from(sent.changed_at_us).unwrap_or_default(),
         );
         let client = self.clients.client(&id, revision, || target).await;
-        let authentication = wire::authentication(sent.credentials.unwrap_or_default()).ok_or_else(|| {
+        let authentication = wire::authentication(sent.credentials.unwrap_or_default(), crate::now).ok_or_else(|| {
             fatal("CONNECTION_AUTH_NOT_SUPPORTED", format!("the agent has the release {RELEASE}, which cannot use this `auth.type`: upgrade it"))
         })?;
         Ok(Reach {

@@ -11,7 +11,7 @@ use tidemill_proto::{
     peer::v1::{ServedOutcome, SessionCompletion},
     v1::{AgentAnswer, AgentCompletion, AgentCredentials, AgentHeader, AgentRequest},
 };
-use tidemill_types::limits::HTTP_ERROR_BODY_BYTES_MAX;
+use tidemill_types::{Timestamp, limits::HTTP_ERROR_BODY_BYTES_MAX};
 
 /// Converts credentials for an agent.
 #[must_use]
@@ -40,9 +40,9 @@ pub fn credentials(authentication: &Authentication) -> AgentCredentials {
     sent
 }
 
-/// Reverses [`credentials`]. Returns `None` if they come from a newer release.
+/// Reverses [`credentials`]. `clock` dates their signatures. Returns `None` if they come from a newer release.
 #[must_use]
-pub fn authentication(sent: AgentCredentials) -> Option<Authentication> {
+pub fn authentication(sent: AgentCredentials, clock: fn() -> Timestamp) -> Option<Authentication> {
     let (name, value) = (sent.name, sent.secret.into());
     Some(match sent.r#type.as_str() {
         "" => Authentication::None,
@@ -58,6 +58,7 @@ pub fn authentication(sent: AgentCredentials) -> Option<Authentication> {
             session_token: sent.session_token.map(Into::into),
             region: sent.region,
             service: sent.service,
+            clock,
         }),
         _ => return None,
     })
@@ -236,7 +237,7 @@ mod tests {
                     (Some("t".into()), "r".into(), "v".into());
             }
             assert_eq!(
-                credentials(&authentication(sent.clone()).expect("known")),
+                credentials(&authentication(sent.clone(), Timestamp::default).expect("known")),
                 sent
             );
         }
@@ -244,7 +245,7 @@ mod tests {
             r#type: "kerberos".into(),
             ..AgentCredentials::default()
         };
-        assert!(authentication(newer).is_none());
+        assert!(authentication(newer, Timestamp::default).is_none());
     }
 
     #[test]

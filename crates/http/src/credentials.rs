@@ -87,7 +87,7 @@ impl Credentials {
                 let value = format!("Basic {}", basic(user, password));
                 set_header(headers, AUTHORIZATION.as_str(), &value)
             }
-            Self::Aws(keys) => aws::sign(keys, method, url, headers, body, aws::now()),
+            Self::Aws(keys) => aws::sign(keys, method, url, headers, body),
         }
     }
 

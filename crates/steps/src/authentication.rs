@@ -8,6 +8,7 @@ use tidemill_access::secrets::{Credentials, CredentialsError};
 use tidemill_core::resource::uses_tokens;
 use tidemill_http::{AwsKeys, Credentials as Authentication};
 use tidemill_http_step::fatal;
+use tidemill_node::clock;
 use tidemill_proto::v1::TaskCredentials;
 use tidemill_rows::table::ErrorRow;
 use tidemill_types::TenantId;
@@ -104,6 +105,7 @@ fn fixed(name: &str, found: &Credentials) -> Result<Authentication, CredentialsE
             session_token: found.secret("auth.sessionToken").cloned(),
             region: auth.region.clone(),
             service: auth.service.clone(),
+            clock: clock::corrected,
         }),
         other => {
             return Err(CredentialsError {

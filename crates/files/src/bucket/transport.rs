@@ -101,6 +101,10 @@ impl Transport {
             (404, "NoSuchBucket" | "ContainerNotFound") => faults::no_folder(""),
             (404, _) => faults::failed(faults::NOT_FOUND, answered),
             (401, _) if self.has_token => Fault::new(Verdict::Expired, "LOGIN_REFUSED", answered),
+            (403, "RequestTimeTooSkewed") => faults::failed(
+                faults::DENIED,
+                format!("{answered}; check the clocks of the store and of the nodes or the agent"),
+            ),
             (401 | 403, _) => faults::failed(
                 faults::DENIED,
                 format!("{answered}; check `auth` and its permissions"),

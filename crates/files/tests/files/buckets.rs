@@ -9,7 +9,10 @@ use serde_json::json;
 use tidemill_connector::{Connector, Login, Pieces, Verdict};
 use tidemill_http::AwsKeys;
 use tidemill_test_servers::files::S3;
-use tidemill_types::limits::{FILE_PART_BYTES_MAX, FILE_PARTS_MAX};
+use tidemill_types::{
+    Timestamp,
+    limits::{FILE_PART_BYTES_MAX, FILE_PARTS_MAX},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -34,6 +37,8 @@ async fn connect(url: &str, port: u16) -> Rig {
             session_token: Some("t0ken".into()),
             region: "us-east-1".into(),
             service: "s3".into(),
+            // 30 August 2015, 12:36.
+            clock: || Timestamp::from_millis(1_440_938_160_000),
         }),
         _ => Login::Token {
             user: String::new(),
@@ -340,6 +345,17 @@ async fn change_whose_answer_is_lost_is_repeated_only_if_it_is_idempotent() {
             assert_eq!((sent.len(), fault.verdict), expected, "{function}");
         }
     }
+}
+
+#[tokio::test]
+async fn signature_has_the_time_of_the_given_clock_and_its_rejection_names_the_clocks() {
+    let (port, requests) =
+        serve(|_| "403 No\r\n\r\n<Code>RequestTimeTooSkewed</Code>".into()).await;
+    let rig = connect(URLS[0], port).await;
+    let call = rig.call("list", json!({}));
+    let fault = rig.files.run(&call).await.unwrap_err();
+    assert!(fault.message.contains("check the clocks"), "{fault:?}");
+    assert!(requests.lock().unwrap()[0].contains("x-amz-date: 20150830T123600Z"));
 }
 
 #[tokio::test]

@@ -4,10 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeMap,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use hmac::{Hmac, Mac as _};
@@ -34,16 +31,8 @@ pub struct AwsKeys {
     pub region: String,
     /// The service, such as `s3` or `execute-api`.
     pub service: String,
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "AWS rejects signatures that are older than some minutes"
-)]
-pub(super) fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    let ms = since.unwrap_or_default().as_millis();
-    Timestamp::from_millis(i64::try_from(ms).unwrap_or(i64::MAX))
+    /// Returns the time for a signature. AWS rejects one that is wrong by some minutes.
+    pub clock: fn() -> Timestamp,
 }
 
 /// Signs a request. Nothing may change afterwards.
@@ -53,7 +42,6 @@ pub(super) fn sign(
     url: &mut Url,
     headers: &mut HeaderMap,
     body: &[u8],
-    now: Timestamp,
 ) -> Result<(), String> {
     // AWS compares the signature with the strictly encoded forms of the path and the query, so the request uses these.
     let path = strictly_encoded(url.path());
@@ -69,7 +57,7 @@ pub(super) fn sign(
     } else {
         path.replace('%', "%25")
     };
-    let time = basic_format(now);
+    let time = basic_format((keys.clock)());
     set_header(headers, "x-amz-date", &time)?;
     if is_s3 {
         set_header(headers, "x-amz-content-sha256", &body_hash)?;

@@ -7,6 +7,7 @@ fn keys(service: &str) -> AwsKeys {
         session_token: None,
         region: "us-east-1".into(),
         service: service.into(),
+        clock: || TIME,
     }
 }
 
@@ -20,15 +21,7 @@ fn signature_equals_the_example_of_aws() {
     let mut headers = HeaderMap::new();
     let content_type = "application/x-www-form-urlencoded; charset=utf-8";
     set_header(&mut headers, "Content-Type", content_type).expect("a header");
-    sign(
-        &keys("iam"),
-        &Method::GET,
-        &mut url,
-        &mut headers,
-        b"",
-        TIME,
-    )
-    .expect("signed");
+    sign(&keys("iam"), &Method::GET, &mut url, &mut headers, b"").expect("signed");
     assert_eq!(headers["x-amz-date"], "20150830T123600Z");
     assert_eq!(
         headers[AUTHORIZATION],
@@ -45,7 +38,7 @@ fn signed_request_is_strictly_encoded() {
     let mut headers = HeaderMap::new();
     let mut keys = keys("s3");
     keys.session_token = Some(SecretString::from("session"));
-    sign(&keys, &Method::PUT, &mut url, &mut headers, b"body", TIME).expect("signed");
+    sign(&keys, &Method::PUT, &mut url, &mut headers, b"body").expect("signed");
     assert_eq!(
         url.as_str(),
         "https://bucket.example/a%2Bb/%20%281%29?a=%2A&a=%2A1&b=x%20y"
