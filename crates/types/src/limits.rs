@@ -828,7 +828,7 @@ pub const REST_EXECUTIONS_LISTED_MAX: usize = 10_000;
 pub const REST_FLOWS_SWITCHED_MAX: usize = 1_000;
 /// Maximum number of users, roles, tenants or tokens that one REST request lists.
 pub const REST_ACCOUNTS_LISTED_MAX: usize = 10_000;
-/// Number of journal records that `GET /logs` searches. These are the newest ones.
+/// Number of journal records that `GET /logs` searches. These are the newest ones of all tenants together.
 pub const REST_LOGS_SEARCHED_MAX: u64 = 10_000;
 
 // Connectors.
