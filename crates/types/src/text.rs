@@ -77,9 +77,11 @@ pub fn is_hidden(letter: char) -> bool {
         '\u{2800}'
             | '\u{fe00}'..='\u{fe0f}'
             | '\u{ffa0}'
-            | '\u{fff0}'..='\u{fffb}'
+            | '\u{fff0}'..='\u{fffc}'
             | '\u{fffe}'..='\u{ffff}'
+            | '\u{13430}'..='\u{1343f}'
             | '\u{1bca0}'..='\u{1bca3}'
+            | '\u{1d159}'
             | '\u{1d173}'..='\u{1d17a}'
     );
     !matches!(letter, ' ' | '\t' | '\n')
@@ -110,6 +112,14 @@ mod tests {
             truncate(&mut text, bytes_max);
             assert_eq!(text, expected, "{whole}");
         }
+    }
+
+    #[test]
+    fn blank_symbols_and_controls_of_hieroglyphs_are_hidden() {
+        for letter in "\u{fffc}\u{13430}\u{1343f}\u{1d159}".chars() {
+            assert!(is_hidden(letter), "{letter:?}");
+        }
+        assert!(!is_hidden('\u{fffd}'));
     }
 
     #[test]
