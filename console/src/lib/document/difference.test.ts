@@ -86,6 +86,10 @@ test('invisible characters are escaped', () => {
   expect(shown).toEqual(['“a "b"\nc”', '"a\\u{202e}b"', '"a\\u{a0}b"', '"a \\nb"'])
 })
 
+test('symbols that fonts leave blank are escaped', () => {
+  expect(visibleLines('\u2800\ufffc\u{1d159}')).toEqual(['\\u{2800}\\u{fffc}\\u{1d159}'])
+})
+
 test('code after a carriage return has a line of its own', () => {
   expect(visibleLines('# note\rimport os\r\n\tx = "é\u202e\u{e0041}"\n')).toEqual([
     '# note\\u{d}',

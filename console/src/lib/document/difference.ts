@@ -49,7 +49,7 @@ export function readable(json: string): string {
   return isPlain ? `“${text}”` : visible(json)
 }
 
-const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/gu
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffc\u{1d159}]/gu
 
 /** Escapes the characters that are invisible, look like a space, or change the direction of text. */
 export function visible(text: string): string {
