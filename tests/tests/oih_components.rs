@@ -18,7 +18,7 @@ const POLL: &str = "exports.process = function (msg, cfg, snapshot) {
 const STORE: &str =
     "exports.process = async (msg, cfg) => ({data: {...msg.data, list: cfg.list}});";
 const RESOURCES: &str = "name: crm
-connection: {baseUrl: 'https://crm.example.com', auth: {type: token, token: hidden-token}}
+connection: {auth: {type: token, token: hidden-token}}
 ---
 name: sync
 graph:

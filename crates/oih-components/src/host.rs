@@ -25,7 +25,7 @@ use crate::{
     node::Node,
     packages::{Last, Packages},
     process::{Process, Purpose},
-    request::{request, secrets},
+    request::{check_connection, request, secrets},
 };
 
 /// Pause before a step runs elsewhere that a stopping worker has not begun.
@@ -227,6 +227,7 @@ impl Host {
             let message = format!("this worker has no component {:?}", task.component());
             return Err(TaskError::fatal("NO_SUCH_FUNCTION", message));
         };
+        check_connection(task)?;
         let packages = self.packages.provide(component, last).await?;
         let is_production = task.task().environment.is_empty();
         let group = is_production.then(|| component.name.clone());

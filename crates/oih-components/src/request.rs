@@ -1,7 +1,7 @@
 //! Turns a task into the request for the runner, and finds its secrets.
 
 use serde_json::{Map, Value, json};
-use tidemill_sdk::{TaskContext, api::TaskCredentials};
+use tidemill_sdk::{TaskContext, TaskError, api::TaskCredentials};
 use tidemill_types::limits::{MESSAGE_BYTES_MAX, STEP_FAN_OUT_MAX};
 
 /// A field or a header counts as secret if its name, in lower case, contains one of these.
@@ -38,6 +38,22 @@ pub(crate) fn request(task: &TaskContext, settings: Map<String, Value>) -> Vec<u
         "bytesMax": MESSAGE_BYTES_MAX,
     });
     request.to_string().into_bytes()
+}
+
+/// Fails if the step would get the secret of a connection with a `baseUrl`. Such a secret goes only to that address, but a
+/// component sends it wherever it likes, often to an address from the flow's `fields`.
+pub(crate) fn check_connection(task: &TaskContext) -> Result<(), TaskError> {
+    match task.credentials() {
+        Some(credentials) if !credentials.base_url.is_empty() && !secret(credentials).is_null() => {
+            let message = format!(
+                "the connection {:?} has a baseUrl, but a component could send its secret to any address: \
+                 give the node a connection without a baseUrl",
+                credentials.connection
+            );
+            Err(TaskError::fatal("CONNECTION_HAS_BASE_URL", message))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns a connection with the names that the hub's secrets have.

@@ -47,6 +47,22 @@ async fn connection_has_the_names_of_the_secrets_of_the_hub() {
 }
 
 #[tokio::test]
+async fn component_gets_no_secret_that_is_bound_to_an_address() {
+    let site = Site::new(&[("f", "return {data: cfg};")]);
+    let mut task = task("a", "f", "flow");
+    task.credentials = Some(TaskCredentials {
+        base_url: "https://api.shop.example".into(),
+        headers: [("authorization".into(), "Bearer t".into())].into(),
+        ..TaskCredentials::default()
+    });
+    let outcome = complete(site.host().await, task).await.outcome;
+    assert!(
+        format!("{outcome:?}").contains("CONNECTION_HAS_BASE_URL"),
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test]
 async fn connection_without_auth_does_not_replace_the_field_key() {
     let site = Site::new(&[("f", "delete cfg.nodeSettings; return {data: cfg};")]);
     let host = site.host().await;
@@ -54,6 +70,7 @@ async fn connection_without_auth_does_not_replace_the_field_key() {
     let mut task = task("a", "f", "flow");
     task.fields = fields.to_string().into();
     task.credentials = Some(TaskCredentials {
+        base_url: "https://api.shop.example".into(),
         headers: [
             ("accept".into(), "a".into()),
             ("x-shop-key".into(), "b".into()),
