@@ -328,6 +328,38 @@ async fn start_of_oih_rejects_the_changes_of_a_developer_in_staging() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flow_start_needs_the_number_of_a_version_from_staging() -> Result<()> {
+    let guarded = with_flows().await?;
+    grant(&guarded, &[("developer", "staging")]).await?;
+    let (_, eve) = token_of_eve(&guarded).await?;
+    eve.apply(&HOOK.replace("function: f", "function: planted"))
+        .await?;
+    eve.send(PublishFlowRequest {
+        flow: "hook".into(),
+        ..Default::default()
+    })
+    .await?;
+    let admin = guarded.limited("admin", Vec::new()).await?;
+    let cli = guarded.cluster.cli();
+    for (words, starts) in [
+        ("hook", false),
+        ("hook@staging", true),
+        ("hook --flow-version 2", true),
+        ("hook", true),
+    ] {
+        let line = format!("flow start {words} --without-workers");
+        let mut command = cli.command(&line.split(' ').collect::<Vec<_>>());
+        let output = command.env("TIDEMILL_TOKEN", &admin).output().await?;
+        let names_eve = String::from_utf8_lossy(&output.stderr).contains("user:eve");
+        ensure!(
+            output.status.success() == starts && names_eve != starts,
+            "{line}: {output:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn viewer_of_production_sees_data_only_in_staging() -> Result<()> {
     let guarded = with_flows().await?;
     grant(&guarded, &[("developer", "staging"), ("viewer", "")]).await?;

@@ -171,6 +171,7 @@ pub fn flow_version(
             String::new()
         },
         source: String::new(),
+        limited_author: row.limited_author.clone(),
     }
 }
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 use tidemill_sdk::api::{
-    Flow, FlowStatus, GetFlowRequest, GetFlowVersionRequest, StartFlowRequest,
+    Flow, FlowStatus, FlowVersion, GetFlowRequest, GetFlowVersionRequest, StartFlowRequest,
 };
 use tidemill_types::environment;
 
@@ -80,6 +80,7 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
     let newest = context.send(request).await?.version.unwrap_or_default();
     let version = newest.version;
     check_resumed(&flow, &id, version)?;
+    check_author(&flow, &id, &newest)?;
     if content(&newest.document).is_some_and(|newest| Some(newest) == content(&flow.document)) {
         return Ok((id, version));
     }
@@ -109,6 +110,24 @@ fn check_resumed(flow: &Flow, id: &str, newest: u32) -> Result<(), Failure> {
         "Resume with `tidemill flow start {id} --flow-version {last}`. Or check the newest version with \
          `tidemill flow get {id} --document --flow-version {newest}`, and start it with \
          `tidemill flow start {id} --flow-version {newest}`."
+    )))
+}
+
+/// Rejects a version that a developer of another environment has changed, unless it ran last in `default`. The server does so for
+/// a request without a version, but this command names the version for the user.
+fn check_author(flow: &Flow, id: &str, newest: &FlowVersion) -> Result<(), Failure> {
+    let (version, author) = (newest.version, &newest.limited_author);
+    if author.is_empty() || !flow.environment.is_empty() || flow.last_active_version == version {
+        return Ok(());
+    }
+    let message = format!(
+        "version {version} of {} has changes of {author}, who could not start flows in the environment default, \
+         so nothing was started",
+        flow.name
+    );
+    Err(Failure::failed("LIMITED_AUTHOR", message).hint(format!(
+        "Check it with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
+         `tidemill flow start {id} --flow-version {version}`."
     )))
 }
 
