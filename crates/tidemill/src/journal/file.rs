@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER;
 use flate2::read::MultiGzDecoder;
 use serde_json::{Map, Value, json};
 use tidemill_sdk::api::{Head, JournalEntry, JournalRecord};
-use tidemill_types::id::from_hex;
+use tidemill_types::{id::from_hex, limits::PARTITIONS_MAX};
 
 use super::{
     chain::{Break, Chain, Place},
@@ -275,13 +275,19 @@ fn places(line: &Value, key: &str) -> Result<BTreeMap<u32, Place>, String> {
     let list = line[key].as_array();
     let list = list.ok_or_else(|| format!("the header has no list `{key}`"))?;
     let place = |place: &Value| {
-        let partition = u32::try_from(place["partition"].as_u64()?).ok()?;
+        let partition = partition_of(place)?;
         let hash = place["hash"].as_str().and_then(from_hex::<32>)?;
         let seq = place["seq"].as_u64().filter(|seq| *seq <= SEQ_MAX)?;
         Some((partition, (seq, hash)))
     };
     let places: Option<_> = list.iter().map(place).collect();
     places.ok_or_else(|| format!("`{key}` in the header lacks partition, seq or hash"))
+}
+
+/// Reads the field `partition`. Each partition needs memory, so a forged file must not have more of them than a cluster.
+fn partition_of(object: &Value) -> Option<u32> {
+    let number = u16::try_from(object["partition"].as_u64()?).ok()?;
+    (number <= PARTITIONS_MAX).then_some(number.into())
 }
 
 /// The record of a line.
@@ -312,10 +318,8 @@ fn check(
     visit: &mut impl FnMut(u32, Place),
 ) -> Result<(), LineError> {
     let wrong = |message: &str| LineError::Invalid(message.to_owned());
-    let partition = line["partition"]
-        .as_u64()
-        .and_then(|partition| u32::try_from(partition).ok())
-        .ok_or_else(|| wrong("`partition` is missing or not a number"))?;
+    let partition = partition_of(line)
+        .ok_or_else(|| wrong("`partition` is missing or not the number of a partition"))?;
     let record = read_record(line).ok_or_else(|| wrong("`record` is missing or not base64"))?;
     let hash = line["hash"]
         .as_str()

@@ -185,6 +185,15 @@ fn partitions_may_be_interleaved() {
 }
 
 #[test]
+fn partition_that_no_cluster_has_gets_no_chain() {
+    let mut lines = sample_lines();
+    let beyond = u32::from(PARTITIONS_MAX) + 1;
+    lines.push(edit(&lines[1], "partition", json!(beyond)));
+    assert!(problem(&lines).message.contains("number of a partition"));
+    assert!(!verdict(&lines).chains.contains_key(&beyond));
+}
+
+#[test]
 fn overlong_line_is_rejected() {
     let lines = [
         sample_lines()[0].clone(),
