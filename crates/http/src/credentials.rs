@@ -1,6 +1,6 @@
 //! Adds credentials to a request.
 
-mod aws;
+pub(crate) mod aws;
 mod repeated;
 #[cfg(test)]
 mod tests;

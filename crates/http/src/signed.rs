@@ -1,4 +1,4 @@
-//! Sends requests that another library has built and signed, with the same rules for addresses and certificates.
+//! Sends requests that another library has built, with the same rules for addresses and certificates.
 
 use bytes::Bytes;
 use http::{Uri, header::HOST};
@@ -7,12 +7,13 @@ use hyper::body::Body;
 use url::Url;
 
 use crate::{
-    Client, Failure, Stage, address::AddressError, exchange::chunk, progress::Progress,
-    transport::BoxError,
+    AwsKeys, Client, Failure, Stage, address::AddressError, credentials::aws, exchange::chunk,
+    progress::Progress, transport::BoxError,
 };
 
 impl Client {
-    /// Sends a request as it is, and returns the answer, whatever its status is. It follows no redirect.
+    /// Sends a request, and returns the answer, whatever its status is. It follows no redirect. The request is signed
+    /// already, or is signed here with the keys of `aws`.
     ///
     /// The request must be repeatable, because it may use an idle connection. The caller limits the time.
     ///
@@ -21,6 +22,7 @@ impl Client {
     pub async fn send_signed<B>(
         &self,
         request: http::Request<B>,
+        aws: Option<&AwsKeys>,
         bytes_max: usize,
     ) -> Result<http::Response<Bytes>, Failure>
     where
@@ -29,7 +31,7 @@ impl Client {
     {
         let (mut head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string());
-        let url = url.map_err(|error| Failure::new(Stage::Request, error.to_string()))?;
+        let mut url = url.map_err(|error| Failure::new(Stage::Request, error.to_string()))?;
         let refused = |error: AddressError| Failure::new(Stage::Address, error.to_string());
         self.guard.check_url(&url).map_err(refused)?;
         let peer = self.proxy.as_ref().unwrap_or(&url);
@@ -39,16 +41,18 @@ impl Client {
         // The client names the host itself, in the way of the negotiated version of HTTP.
         head.headers.remove(HOST);
         let invalid = |error: BoxError| Failure::new(Stage::Request, error.to_string());
+        let body = body.collect().await;
+        let body = body.map_err(|error| invalid(error.into()))?.to_bytes();
+        if let Some(keys) = aws {
+            aws::sign(keys, &head.method, &mut url, &mut head.headers, &body)
+                .map_err(|reason| invalid(reason.into()))?;
+        }
         // The address that was checked is the one that is used.
         head.uri = url
             .as_str()
             .parse::<Uri>()
             .map_err(|error| invalid(error.into()))?;
-        let body = body
-            .collect()
-            .await
-            .map_err(|error| invalid(error.into()))?;
-        let message = http::Request::from_parts(head, body.to_bytes());
+        let message = http::Request::from_parts(head, body);
         let sent = progress.watch(self.transport.send(message, true)).await;
         let mut response = sent.map_err(|error| Failure::without_answer(&*error, true))?;
 

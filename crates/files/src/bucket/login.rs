@@ -72,7 +72,8 @@ fn s3(
     };
     let builder = AmazonS3Builder::new()
         .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
-        .with_http_connector(transport)
+        .with_skip_signature(true)
+        .with_http_connector(transport.signing_with(keys))
         .with_retry(retry())
         .with_region(name("`auth.region`", &keys.region)?)
         .with_bucket_name(bucket)

@@ -13,7 +13,9 @@ use object_store::{
 };
 use serde_json::json;
 use tidemill_connector::{Endpoint, Fault, Login, Verdict};
-use tidemill_http::{BadListing, Client, Failure, Stage, Unreachable, check_listing, check_range};
+use tidemill_http::{
+    AwsKeys, BadListing, Client, Failure, Stage, Unreachable, check_listing, check_range,
+};
 use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
 use super::{odd_keys, parsers::take_turn};
@@ -34,6 +36,8 @@ const BATCH_ANSWER_BYTES_MAX: usize = 16 * 1024;
 pub struct Transport {
     client: Arc<Client>,
     has_token: bool,
+    /// The keys that sign the requests to S3. The library would sign with the machine's clock, which may be wrong.
+    aws: Option<Arc<AwsKeys>>,
     /// Whether a request that changes a file may be sent again after its answer is lost.
     is_idempotent: bool,
 }
@@ -49,8 +53,19 @@ impl Transport {
         Self {
             client: Arc::clone(&endpoint.client),
             has_token: matches!(endpoint.login, Login::Token { .. }),
+            aws: None,
             is_idempotent,
         }
+    }
+
+    /// Returns a transport that signs its requests for S3.
+    pub fn signing_with(self, keys: &AwsKeys) -> Self {
+        let keys = AwsKeys {
+            service: "s3".into(),
+            ..keys.clone()
+        };
+        let aws = Some(Arc::new(keys));
+        Self { aws, ..self }
     }
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Refusal> {
@@ -61,7 +76,7 @@ impl Transport {
         let is_batch = query.split('&').any(|pair| pair == "comp=batch");
         let answer = self
             .client
-            .send_signed(request, FILE_PART_BYTES_MAX)
+            .send_signed(request, self.aws.as_deref(), FILE_PART_BYTES_MAX)
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {

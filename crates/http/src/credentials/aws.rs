@@ -36,7 +36,7 @@ pub struct AwsKeys {
 }
 
 /// Signs a request. Nothing may change afterwards.
-pub(super) fn sign(
+pub(crate) fn sign(
     keys: &AwsKeys,
     method: &Method,
     url: &mut Url,
