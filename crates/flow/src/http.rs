@@ -157,6 +157,8 @@ pub struct HttpOmitted {
     pub headers: Vec<String>,
     /// Whether the body is only an attachment because of its size.
     pub data: bool,
+    /// Whether the body is only a text or an attachment because its JSON is broken.
+    pub is_broken_json: bool,
 }
 
 /// The result of a step for an answer.

@@ -32,6 +32,7 @@ pub(super) fn response(answer: &Answer, bytes_max: usize) -> (Message, HttpOmitt
     let omitted = HttpOmitted {
         headers: removed.map(ToString::to_string).collect(),
         data: !message.is_within(bytes_max),
+        is_broken_json: content.is_broken_json,
     };
     if omitted.data {
         message.data = Bytes::from_static(b"{}");

@@ -613,6 +613,12 @@ impl<S: Site> Attempt<'_, S> {
         }
         let status = answer.status;
         let (response, omitted) = response(&answer, self.site.settings().message_bytes_max);
+        // A `GET` has no other purpose than its answer, and the next step would take this one for an answer without items.
+        let is_read = request.method == Method::GET && status == 200;
+        if omitted.is_broken_json && is_read && compiled.plan.returns_answer() {
+            let reason = "its type is JSON, but it is invalid or incomplete, or is not UTF-8";
+            return Err(error_row(request.unreadable(&answer, reason), true));
+        }
         let from = answer.url.clone();
         let bytes = input.message.payload_len() + response.payload_len();
         let response = Arc::new(response);

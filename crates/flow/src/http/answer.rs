@@ -49,7 +49,8 @@ fn read(
 ) -> Result<HttpResult, Invalid> {
     let mut scope = Scope::new(input);
     let body = parse(&response.data, "answer")?;
-    scope.is_body_unread = omitted.data || is_unread(fields, response, &body);
+    scope.is_body_unread =
+        omitted.data || omitted.is_broken_json || is_unread(fields, response, &body);
     scope.removed_headers = omitted.headers.iter().map(String::as_str).collect();
     let is_rounded = lost_integer(&response.data).is_some();
     // `json!` would copy the body.

@@ -32,6 +32,9 @@ pub struct AnswerContent {
     pub data: Bytes,
     /// Whether the body should also be an attachment, unchanged.
     pub is_attached: bool,
+    /// Whether the body should be JSON by its type, and has become a text or an attachment. A plain word such as `OK` does not
+    /// count, because many APIs send one with this type.
+    pub is_broken_json: bool,
 }
 
 /// Reads the body of an answer: as its type says, or else as JSON, or else as a text. Anything else becomes an
@@ -41,6 +44,7 @@ pub fn read_answer(headers: &Headers, body: &Bytes) -> AnswerContent {
     let data = |data| AnswerContent {
         data,
         is_attached: false,
+        is_broken_json: false,
     };
     let essence = headers.get("content-type").unwrap_or_default();
     let essence = essence.split(';').next().unwrap_or_default();
@@ -67,16 +71,23 @@ pub fn read_answer(headers: &Headers, body: &Bytes) -> AnswerContent {
             data: found,
             // A file with JSON stays a file.
             is_attached: !is_text,
+            is_broken_json: false,
         };
     }
+    // Only files have the byte 0, such as compressed ones.
+    let is_broken_json = (kind == Kind::Json || has_lines)
+        && !body.contains(&0)
+        && body.iter().any(|byte| b"{[<".contains(byte));
     match texts.last() {
         Some(text) if is_text => AnswerContent {
             data: to_json(&Value::from(String::from_utf8_lossy(text).as_ref())),
             is_attached: !is_known,
+            is_broken_json,
         },
         _ => AnswerContent {
             data: Bytes::from_static(NO_DATA),
             is_attached: true,
+            is_broken_json,
         },
     }
 }
@@ -161,8 +172,9 @@ mod tests {
 
     fn read(content_type: &str, body: &[u8]) -> (String, bool) {
         let headers = Headers::from_iter([("content-type", content_type)]);
-        let AnswerContent { data, is_attached } =
-            read_answer(&headers, &Bytes::copy_from_slice(body));
+        let AnswerContent {
+            data, is_attached, ..
+        } = read_answer(&headers, &Bytes::copy_from_slice(body));
         let data = String::from_utf8(data.to_vec()).expect("UTF-8");
         assert!(check_json(&data).is_ok(), "{data}");
         (data, is_attached)

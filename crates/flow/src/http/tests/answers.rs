@@ -331,7 +331,7 @@ fn expression_fails_when_it_reads_a_removed_header() {
     let (message, response) = (message(&json!({})), response(200, &json!({})));
     let removed = HttpOmitted {
         headers: ["token", "x-scroll-token"].map(str::to_owned).into(),
-        data: false,
+        ..HttpOmitted::default()
     };
     for (next, fails) in [
         ("$response.headers.token", true),
@@ -354,7 +354,7 @@ fn long_output_is_not_searched_for_each_item_and_removed_header() {
     let (message, response) = (message(&json!({})), response(200, &json!({})));
     let removed = HttpOmitted {
         headers: (0..1_000).map(|n| format!("x{n}-token")).collect(),
-        data: false,
+        ..HttpOmitted::default()
     };
     let output = format!("{{% 1 /* {} */ %}}", "$response.headers.a ".repeat(3_000));
     let pages = json!({"next": "{% null %}", "items": "{% [1..10000] %}"});

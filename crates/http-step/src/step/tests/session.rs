@@ -15,6 +15,8 @@ struct Api {
     idempotency_header: &'static str,
     is_login_down: bool,
     answers_at_stop: bool,
+    /// The body of an answer with the status 200 and the type of JSON. By default, the answer links to itself.
+    body: Option<&'static [u8]>,
     calls: Mutex<Vec<&'static str>>,
     running: CancellationToken,
 }
@@ -33,8 +35,19 @@ impl Transport for Api {
         match self.status {
             200 => {
                 let url = request.url.clone();
-                let body = json!({ "next": url.as_str() }).to_string().into();
-                Outcome::Answered(Answer::relayed(200, Default::default(), body, url, false))
+                let link = json!({ "next": url.as_str() }).to_string().into();
+                let body = self.body.map_or(link, Bytes::from_static);
+                let kind = (
+                    "content-type".parse().unwrap(),
+                    "application/json".parse().unwrap(),
+                );
+                Outcome::Answered(Answer::relayed(
+                    200,
+                    [kind].into_iter().collect(),
+                    body,
+                    url,
+                    false,
+                ))
             }
             401 => Outcome::Expired(problem),
             504 => Outcome::Retry {
@@ -176,6 +189,46 @@ async fn first_page_that_links_to_itself_is_the_last_one() {
         r#"{"path": "/orders", "pages": {"next": "{% $response.body.next %}"}}"#.into();
     let (ended, _) = Attempts::default().run(&api, &mut step).await;
     assert!(matches!(ended, Ended::Succeeded { place: None, .. }));
+}
+
+#[tokio::test]
+async fn broken_json_fails_a_get_and_an_expression_but_no_change() {
+    for (body, is_broken) in [
+        (&b"{\"name\": \"M\xfcller\"}"[..], true),
+        (b"{\"orders\": [1, 2", true),
+        (b"Warning: no such key\n{\"orders\": []}", true),
+        (b"\"a {valid} text\"", false),
+        (b"OK", false),
+    ] {
+        for (fields, needs_answer) in [
+            (json!({ "method": "GET" }), true),
+            (json!({ "method": "GET", "output": "{% $ %}" }), false),
+            (json!({ "method": "POST" }), false),
+            (
+                json!({ "method": "POST", "output": "{% $response.body %}" }),
+                true,
+            ),
+        ] {
+            let api = Arc::new(Api {
+                status: 200,
+                body: Some(body),
+                ..Api::default()
+            });
+            let mut step = step_of(ServedTask::default());
+            step.task.fields = fields.to_string().into();
+            let code = match Attempts::default().run(&api, &mut step).await.0 {
+                Ended::Succeeded { .. } => String::new(),
+                Ended::Failed(error) => error.code,
+                _ => "another end".into(),
+            };
+            let expected = if is_broken && needs_answer {
+                ANSWER_INVALID
+            } else {
+                ""
+            };
+            assert_eq!(code, expected, "{fields}: {}", body.escape_ascii());
+        }
+    }
 }
 
 /// Sends a `POST` whose answer arrives at the moment when the node stops.
