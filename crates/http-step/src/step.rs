@@ -617,7 +617,7 @@ impl<S: Site> Attempt<'_, S> {
         let is_read = request.method == Method::GET && status == 200;
         if omitted.is_broken_json && is_read && compiled.plan.returns_answer() {
             let reason = "its type is JSON, but it is invalid or incomplete, or is not UTF-8";
-            return Err(error_row(request.unreadable(&answer, reason), true));
+            return Err(unreadable(&request, answer, &authentication, reason));
         }
         let from = answer.url.clone();
         let bytes = input.message.payload_len() + response.payload_len();
@@ -644,7 +644,7 @@ impl<S: Site> Attempt<'_, S> {
         let limit = self.site.settings().message_bytes_max;
         if let Some(excess) = result.messages.iter().find_map(|one| one.excess(limit)) {
             let reason = format!("the message for the next step has {excess}");
-            return Err(error_row(request.unreadable(&answer, &reason), true));
+            return Err(unreadable(&request, answer, &authentication, &reason));
         }
         // Only here is the whole URL known, so the plan cannot see that a link leads to this page again.
         let is_this_page = |place: &Value| {
@@ -661,6 +661,19 @@ impl<S: Site> Attempt<'_, S> {
             state: None,
         })
     }
+}
+
+/// Returns the error for a successful answer that cannot go on. Its details show the body, which may repeat a secret.
+fn unreadable(
+    request: &Request,
+    mut answer: Answer,
+    authentication: &Authentication,
+    reason: &str,
+) -> ErrorRow {
+    if let Some(hidden) = authentication.hide(&answer.body) {
+        answer.body = hidden.into();
+    }
+    error_row(request.unreadable(&answer, reason), true)
 }
 
 /// Removes the headers that concern only the answer of the API itself, such as `date` and `transfer-encoding`. A flow may

@@ -20,6 +20,20 @@ fn message_shows_where_a_base_url_has_a_path_but_not_the_path() {
 }
 
 #[test]
+fn error_for_a_successful_answer_hides_the_secret_that_it_repeats() {
+    let request = request_of(Method::GET, "");
+    let body = Bytes::from_static(b"{\"key\": \"s3cret-token\"");
+    let answer = Answer::relayed(200, Default::default(), body, request.url.clone(), false);
+    let token = Authentication::token("Bearer", &"s3cret-token".into());
+    let error = unreadable(&request, answer, &token, "it is cut");
+    let details = String::from_utf8_lossy(&error.details);
+    assert!(
+        details.contains("***") && !details.contains("s3cret"),
+        "{details}"
+    );
+}
+
+#[test]
 fn next_step_gets_only_headers_that_it_can_pass_on() {
     let headers = ["content-type", "date", "transfer-encoding", "x-total"];
     let mut message = Message {
@@ -63,14 +77,8 @@ fn step_of(served: ServedTask) -> ServedStep {
     }
 }
 
-/// Returns the code of the error with which a request is not sent again.
-fn refused(method: Method, header: &str, served: ServedTask, now: Timestamp) -> Option<String> {
-    let connection = Connection {
-        base_url: "https://api.example".into(),
-        idempotency_header: header.into(),
-        ..Connection::default()
-    };
-    let request = Request {
+fn request_of(method: Method, header: &str) -> Request {
+    Request {
         method,
         url: Url::parse("https://api.example/orders").expect("a URL"),
         shown_path: "/orders".into(),
@@ -81,7 +89,17 @@ fn refused(method: Method, header: &str, served: ServedTask, now: Timestamp) -> 
         rules: Rules::default(),
         timeout: Duration::from_secs(1),
         answer_bytes_max: 1,
+    }
+}
+
+/// Returns the code of the error with which a request is not sent again.
+fn refused(method: Method, header: &str, served: ServedTask, now: Timestamp) -> Option<String> {
+    let connection = Connection {
+        base_url: "https://api.example".into(),
+        idempotency_header: header.into(),
+        ..Connection::default()
     };
+    let request = request_of(method, header);
     let step = step_of(served);
     let error = repeat_refused(&step, &request, Some(&connection), true, now);
     error.map(|error| error.code)
