@@ -13,8 +13,8 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 /// The reason that `/ready` gives to every caller while no node has any data. There are no accounts yet, so the text names
 /// no addresses and no paths.
-pub const WITHOUT_DATA: &str = "no node has any data; if the cluster exists already, mount the disks with the \
-                                       data directories and restart the nodes; for a new cluster, run `tidemill cluster \
+pub const WITHOUT_DATA: &str = "no node has any data; if the cluster exists already, stop the nodes, mount the disks with the \
+                                       data directories and start the nodes; for a new cluster, run `tidemill cluster \
                                        create` on the node with the lowest id";
 
 /// Why a request is rejected without knowing its caller.

@@ -41,8 +41,8 @@ pub const NO_DATA: &str = "no node has any data";
 pub(crate) fn empty(first: NodeId, dir: Option<&Path>) -> String {
     let dir = dir.map(|dir| format!(" ({})", dir.display()));
     format!(
-        "{NO_DATA}; if the cluster exists already, do not create another one: mount the disk with the data \
-         directory{} and restart the node; for a new cluster, run `tidemill cluster create` on node {first}",
+        "{NO_DATA}; if the cluster exists already, do not create another one: stop the node, mount the disk with the data \
+         directory{} and start the node; for a new cluster, run `tidemill cluster create` on node {first}",
         dir.unwrap_or_default()
     )
 }

@@ -14,6 +14,7 @@ mod log;
 mod memory;
 mod node;
 mod options;
+mod pinned;
 mod reads;
 mod space;
 mod state;

@@ -25,7 +25,7 @@ use std::{
 use bytes::Bytes;
 use tidemill_types::PartitionId;
 
-pub(crate) use self::database::{FOLDER, IN_USE, LogDatabase};
+pub(crate) use self::database::{FOLDER, LogDatabase};
 use self::{
     committed::WaitingPositions,
     mark::SyncMark,

@@ -29,6 +29,7 @@ use crate::{
     identity::{self, STATES},
     log::{self, LogDatabase, LogShared},
     memory::SharedMemory,
+    pinned::IN_USE,
     space::SpaceMonitor,
     stats::Counters,
     stop::FailStop,
@@ -84,7 +85,7 @@ impl NodeStore {
         let id = found.as_ref().unwrap_or(identity).directory;
         Self::open_files(dir, id, options).map_err(|error| match error {
             // RocksDB has no error code for a locked directory.
-            StoreError::Io { error, .. } if error == log::IN_USE || error.contains("/LOCK:") => {
+            StoreError::Io { error, .. } if error == IN_USE || error.contains("/LOCK:") => {
                 OpenError::Locked {
                     dir: dir.display().to_string(),
                 }
@@ -221,8 +222,8 @@ impl NodeStore {
     /// Returns the free space on the data directory's file system. Costs three system calls. While space is scarce, it
     /// also asks each database how much it still has to flush.
     ///
-    /// Call this at intervals. It stops the store if the data directory was deleted or unmounted. Otherwise the node would
-    /// acknowledge entries in files that no longer have a name, until it needs a new one.
+    /// Call this at intervals. It stops the store if the data directory was deleted, unmounted or replaced. Otherwise the node
+    /// would acknowledge entries in files that no longer have a name, until it needs a new one.
     ///
     /// # Errors
     /// [`StoreError::Io`] if a system call fails, and [`StoreError::Stopped`] if the directory is gone.
@@ -237,6 +238,13 @@ impl NodeStore {
                 ));
                 return Err(StoreError::Stopped);
             }
+        }
+        if self.log.database.is_replaced() {
+            let dir = self.dir.display();
+            self.stop.stop(&format!(
+                "another directory was mounted or moved to {dir} while the node ran; start the node again to use it"
+            ));
+            return Err(StoreError::Stopped);
         }
         let space = self.space.read(0)?;
         if !space.scarce {

@@ -1,25 +1,25 @@
 //! Converts errors of RocksDB. This is a separate file so that `error.rs` does not depend on RocksDB.
 
-use crate::StoreError;
+use crate::{StoreError, pinned::with_names};
 
 impl StoreError {
     pub(crate) fn rocksdb(what: impl Into<String>, error: &rocksdb::Error) -> Self {
         let what = what.into();
-        let message: &str = error.as_ref();
+        let message = with_names(error.as_ref());
         // RocksDB's C API returns only a text. A full disk (ENOSPC) is recognisable only there.
         if message.contains("No space left on device") {
             return Self::NoSpace {
                 what: format!("{what} ({message})"),
             };
         }
-        if error.kind() == rocksdb::ErrorKind::Corruption || is_unreadable(message) {
+        if error.kind() == rocksdb::ErrorKind::Corruption || is_unreadable(&message) {
             return Self::Corrupt {
                 what: format!("{what}: {message}"),
             };
         }
         Self::Io {
             what,
-            error: message.to_owned(),
+            error: message,
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -23,11 +23,11 @@ use super::{
     manifest::ManifestMark,
     tail::Recovered,
 };
-use crate::{LogEntry, StoreError, StoreOptions, file, memory::SharedMemory, options};
+use crate::{
+    LogEntry, StoreError, StoreOptions, file, memory::SharedMemory, options, pinned::PinnedFolder,
+};
 
 pub const FOLDER: &str = "log";
-/// The error for a folder that somebody else has locked.
-pub const IN_USE: &str = "it is in use";
 const POSITIONS_FAMILY: &str = "default";
 const FAMILY_MEMORY_BYTES: usize = 16 << 20;
 /// A partition takes memory in blocks of this size. With RocksDB's 1 MiB, one entry in each of 28 partitions would use up
@@ -53,29 +53,7 @@ pub struct LogDatabase {
     /// Dropped after `db`, so that it records the last flush.
     manifest: Mutex<ManifestMark>,
     /// Dropped last.
-    _lock: Lock,
-}
-
-struct Lock(File);
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing is not enough while a new child process still shares the file.
-        let _ = self.0.unlock();
-    }
-}
-
-/// Locks the folder. RocksDB's own lock comes too late: by then, it has renamed the info log of the process that uses the folder.
-fn lock(path: &Path) -> Result<Lock, StoreError> {
-    let folder = File::open(path).map_err(|error| StoreError::path("open", path, &error))?;
-    match folder.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(StoreError::Io {
-            what: format!("log: open {}", path.display()),
-            error: IN_USE.to_owned(),
-        }),
-        // Some file systems cannot lock folders. RocksDB's lock protects the data there too.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock(folder)),
-    }
+    folder: PinnedFolder,
 }
 
 fn failed(what: &str) -> impl Fn(rocksdb::Error) -> StoreError {
@@ -144,7 +122,7 @@ impl LogDatabase {
             )));
         }
         file::create_dir(&path)?;
-        let lock = lock(&path)?;
+        let folder = PinnedFolder::open(&path)?;
         let mut options = database_options(store, exists);
         memory.apply(&mut options);
         if !options::direct_io_works(&path) {
@@ -170,8 +148,8 @@ impl LogDatabase {
         let families = names
             .into_iter()
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(store, memory)));
-        let db =
-            DBWithThreadMode::open_cf_descriptors(&options, &path, families).map_err(not_opened)?;
+        let db = DBWithThreadMode::open_cf_descriptors(&options, folder.path(), families)
+            .map_err(not_opened)?;
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         Ok(Self {
@@ -180,9 +158,14 @@ impl LogDatabase {
             new_family: family_options(store, memory),
             synced,
             unsynced: WriteOptions::default(),
-            manifest: Mutex::new(ManifestMark::new(path.clone())),
-            _lock: lock,
+            manifest: Mutex::new(ManifestMark::new(folder.path().to_owned())),
+            folder,
         })
+    }
+
+    /// Returns whether another folder has taken the place of this one.
+    pub fn is_replaced(&self) -> bool {
+        self.folder.is_replaced()
     }
 
     /// Records how much of the manifest is synced. Waits for the disk only after a change, such as a flush.

@@ -16,7 +16,7 @@ use std::{
 use bytes::{Buf as _, BufMut as _};
 
 use super::format;
-use crate::{StoreError, file};
+use crate::{StoreError, file, pinned::with_names};
 
 const FILE: &str = "SYNCED_MANIFEST";
 /// Length of an encoded [`Prefix`], without the checksum of the mark.
@@ -106,6 +106,7 @@ impl ManifestMark {
         if let Err(error) = self.record()
             && !std::mem::replace(&mut self.has_failed, true)
         {
+            let error = with_names(&error.to_string());
             tracing::warn!(%error, "the mark of the log's manifest could not be written");
         }
     }

@@ -27,6 +27,7 @@ use crate::{
     StoreError, StoreOptions, file,
     memory::{SharedMemory, StateShare},
     options,
+    pinned::PinnedFolder,
     reads::watched,
 };
 
@@ -90,6 +91,7 @@ pub struct StateDatabase {
     families: Families,
     share: StateShare,
     dir: PathBuf,
+    folder: PinnedFolder,
     write: WriteOptions,
     write_unless_stalled: WriteOptions,
     damage: Arc<Damage>,
@@ -186,6 +188,7 @@ impl StateDatabase {
         damage: &Arc<Damage>,
     ) -> Result<Self, StoreError> {
         file::create_dir(&dir)?;
+        let folder = PinnedFolder::open(&dir)?;
         let mut options = database_options(store, memory);
         let share = memory.state_share();
         share.apply(&mut options);
@@ -200,7 +203,8 @@ impl StateDatabase {
         let descriptors = Family::ALL.map(|family| {
             ColumnFamilyDescriptor::new(family.name(), family_options(family, store, memory))
         });
-        let db = DB::open_cf_descriptors(&options, &dir, descriptors).map_err(not_opened)?;
+        let db =
+            DB::open_cf_descriptors(&options, folder.path(), descriptors).map_err(not_opened)?;
         let [mut write, mut write_unless_stalled] = [(); 2].map(|()| WriteOptions::default());
         write.disable_wal(true);
         write_unless_stalled.disable_wal(true);
@@ -210,6 +214,7 @@ impl StateDatabase {
             families: Families::new(group),
             share,
             dir,
+            folder,
             write,
             write_unless_stalled,
             damage: Arc::clone(damage),
@@ -551,6 +556,7 @@ impl Drop for StateDatabase {
     fn drop(&mut self) {
         self.db = None;
         if self.delete.load(Ordering::Acquire)
+            && !self.folder.is_replaced()
             && let Err(error) = fs::remove_dir_all(&self.dir)
         {
             // The next start removes the directory.

@@ -396,6 +396,42 @@ fn store_stops_when_its_directory_is_deleted() {
     }
 }
 
+/// Returns the contents of all files below a folder.
+fn contents(dir: &std::path::Path) -> std::collections::BTreeMap<std::path::PathBuf, Vec<u8>> {
+    let mut all = std::collections::BTreeMap::new();
+    for entry in std::fs::read_dir(dir).expect("a folder") {
+        let path = entry.expect("an entry").path();
+        match std::fs::read(&path) {
+            Ok(bytes) => drop(all.insert(path, bytes)),
+            Err(_) => all.extend(contents(&path)),
+        }
+    }
+    all
+}
+
+#[test]
+fn store_stops_and_leaves_a_directory_alone_that_takes_the_place_of_its_own() {
+    let root = tempfile::tempdir().expect("temporary directory");
+    let [real, dir, covered] = ["real", "data", "covered"].map(|name| root.path().join(name));
+    let group = PartitionId(1);
+    // Each start gives the files new numbers.
+    for _ in 0..2 {
+        open(&real).state(group).expect("a state");
+    }
+    let store = open(&dir);
+    let state = store.state(group).expect("a state");
+    // For the paths, this is the same as a mount.
+    std::fs::rename(&dir, &covered).expect("moved");
+    std::fs::rename(&real, &dir).expect("moved");
+    let before = contents(&dir);
+    store.shrink_log().expect_err("the store stops");
+    let why = store.stopped().expect("it has stopped").to_owned();
+    drop((state, store));
+    assert!(contents(&dir) == before);
+    assert!(why.contains("another directory"), "{why}");
+    open(&dir).state(group).expect("the real state");
+}
+
 #[test]
 fn unreadable_data_directory_fails_the_check() {
     let root = tempfile::tempdir().expect("dir");
