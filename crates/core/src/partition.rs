@@ -32,6 +32,7 @@ mod failure;
 mod fan_outs;
 mod forget;
 mod input;
+mod joins;
 mod kept_steps;
 mod lane;
 mod logs;

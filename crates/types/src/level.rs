@@ -73,6 +73,8 @@ pub enum Feature {
     SameRequests = 25,
     /// Nodes that read or copy a file can have `ifUnchanged`. An older node would reject such a flow.
     ReadVersions = 26,
+    /// A `join: all` waits for dead steps, so a failed execution keeps its arrivals. An older leader would lose them in a redrive.
+    WholeJoins = 27,
 }
 
 impl Feature {
@@ -96,7 +98,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::ReadVersions.level(),
+        max: Feature::WholeJoins.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

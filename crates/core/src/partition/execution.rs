@@ -26,6 +26,7 @@ use super::{
     Partition, SYSTEM,
     backlog::KeptMessage,
     budget::{Unwritten, fuel_of_rows},
+    joins::{count_at, holds_joins},
     wait_for::awaits_answer,
 };
 use crate::{
@@ -58,6 +59,8 @@ pub(super) struct Execution {
     pub steps_changed: BTreeSet<u32>,
     /// Number of live steps of each flow node. Flow nodes without live steps have no entry.
     pub live_at: BTreeMap<u32, u32>,
+    /// The same for the dead steps that keep a later join waiting.
+    pub dead_at: BTreeMap<u32, u32>,
     /// Number of live steps that only a timer can continue.
     pub waiting: u32,
     /// Total size of the details of all errors in `steps`.
@@ -125,16 +128,6 @@ impl Execution {
     /// Returns true if it stays in memory while it waits. Otherwise, each timer or answer would read all its steps again.
     pub fn is_worth_keeping(&self) -> bool {
         self.row.steps as usize > STEPS_READ_CHEAPLY && !self.row.state.is_ended()
-    }
-
-    /// Returns true if one of these flow nodes still has live steps
-    /// or arrivals, which may send messages to later flow nodes.
-    pub fn is_busy_at(&self, nodes: &[tidemill_flow::NodeIndex]) -> bool {
-        let is_among = |node: u32| nodes.binary_search(&tidemill_flow::NodeIndex(node)).is_ok();
-        self.joins
-            .keys()
-            .chain(self.live_at.keys())
-            .any(|node| is_among(*node))
     }
 
     /// Returns the number for a new message.
@@ -431,7 +424,7 @@ impl Partition {
             return Err(Damage::Missing(format!("node {} of {id}", step.node)));
         }
         let mut joins: BTreeMap<u32, Vec<InputRow>> = BTreeMap::new();
-        if !row.state.is_ended() {
+        if !row.state.is_ended() || row.dead > 0 {
             for (key, value) in self.writes.scan_prefix(rows, &joins_prefix(id))? {
                 let (node, _) =
                     join_of_key(&key).ok_or_else(|| Damage::Missing("a join's node".into()))?;
@@ -443,9 +436,10 @@ impl Partition {
         }
         let rows_read = 1 + joins.values().map(Vec::len).sum::<usize>();
         let waiting = steps.values().filter(|s| is_waiting(s)).count() as u32;
-        let mut live_at = BTreeMap::new();
-        for step in steps.values().filter(|s| s.state.is_live()) {
-            *live_at.entry(step.node).or_insert(0) += 1;
+        let (mut live_at, mut dead_at) = (BTreeMap::new(), BTreeMap::new());
+        for step in steps.values() {
+            count_at(&mut live_at, step.node, false, step.state.is_live());
+            count_at(&mut dead_at, step.node, false, holds_joins(&plan, step));
         }
         let details_bytes = steps.values().map(|step| details_bytes(step)).sum();
         let execution = Execution {
@@ -463,6 +457,7 @@ impl Partition {
             index_changed: false,
             steps_changed: BTreeSet::new(),
             live_at,
+            dead_at,
             waiting,
             details_bytes,
             notify_end: NotifyEnd::No,
@@ -539,7 +534,7 @@ impl Partition {
         let step = step.unwrap_or_else(|| panic!("step {id} is not in memory"));
         let (was_live, was_dead) = (step.state.is_live(), step.state == StepState::Dead);
         let (was_waiting, was_asking) = (is_waiting(step), awaits_answer(step));
-        let details_before = details_bytes(step);
+        let (details_before, held) = (details_bytes(step), holds_joins(&execution.plan, step));
         change(step);
         let details = details_bytes(step);
         // `touch` sets this revision below.
@@ -557,11 +552,9 @@ impl Partition {
             let asking = &mut execution.row.awaiting_answer;
             count(asking, was_asking, awaits_answer(step));
         }
-        let live_here = execution.live_at.entry(step.node).or_insert(0);
-        count(live_here, was_live, is_live);
-        if *live_here == 0 {
-            execution.live_at.remove(&step.node);
-        }
+        count_at(&mut execution.live_at, step.node, was_live, is_live);
+        let holds = holds_joins(&execution.plan, step);
+        count_at(&mut execution.dead_at, step.node, held, holds);
         if is_live {
             execution.ended_before = execution.ended_before.min(id.step);
         } else if was_live {

@@ -73,10 +73,12 @@ impl Partition {
                 "the execution has been redriven since, and has failed again: look at it again";
             return Err(Rejection::invalid("expected_ended_at", reason).into());
         }
-        // A skip without a result runs nothing, and is the way to close a replaced execution.
-        if !matches!(repair, Some(Repair::Skip { result: None, .. })) {
-            self.check_not_replaced(id, rows)?;
-        }
+        // A skip without a result sends no message, and is the way to close a replaced execution.
+        let closes = matches!(repair, Some(Repair::Skip { result: None, .. }));
+        let is_replaced = match self.check_not_replaced(id, rows) {
+            Err(DecideError::Rejected(_)) if closes => true,
+            checked => checked.map(|()| false)?,
+        };
         self.hydrate(id, rows)?;
         let execution = &self.executions[id];
         let is_dead = |number: &u32| {
@@ -111,6 +113,11 @@ impl Partition {
         self.check_key(flow, key)?;
         let repair = repair.map(|repair| self.check_repair(id, &chosen, repair, rows));
         let repair = repair.transpose()?;
+        if is_replaced {
+            // The copy runs the joins.
+            self.drop_arrivals(id, rows)?;
+            self.executions[id].joins.clear();
+        }
         self.stop_skipping(Culprit::Execution(id));
         let execution = &mut self.executions[id];
         let now = self.writes.now();

@@ -83,6 +83,9 @@ impl Partition {
             self.writes.delete_prefix(steps_prefix(id));
             self.writes.delete_prefix(messages_prefix(id));
         }
+        if row.dead > 0 {
+            self.drop_arrivals(id, rows)?;
+        }
         if let Some(turn) = row.turn.as_ref().filter(|_| !row.state.is_ended()) {
             self.leave_line(flow, turn, id);
         }

@@ -1,4 +1,4 @@
-//! Finds the next steps for messages. This includes edges, conditions, joins and loops.
+//! Finds the next steps for messages. This includes edges, conditions and loops.
 
 use serde_json::Value;
 use tidemill_expression::{Expression, Limits};
@@ -20,7 +20,7 @@ use super::{Partition, budget::fuel_of_bytes, execution::Execution, steps::error
 use crate::command::Targets;
 
 /// Number of flow nodes that can be compared in the time of one unit of fuel.
-const COMPARISONS_PER_FUEL: u64 = 32;
+pub(super) const COMPARISONS_PER_FUEL: u64 = 32;
 
 /// Checks that the steps of an execution may get `more` inputs. A new leader reads all of them at once.
 pub(super) fn check_inputs(execution: &Execution, more: usize) -> Result<(), ErrorRow> {
@@ -226,38 +226,6 @@ impl Partition {
                 true,
             ),
         );
-    }
-
-    /// Runs every `join: all` flow node that has received messages and can receive no more.
-    pub(super) fn fire_joins(&mut self, id: ExecutionId) {
-        let execution = &self.executions[id];
-        if execution.joins.is_empty() || execution.row.state.is_ended() {
-            return;
-        }
-        // One pass is enough: the joins after one that fires now wait for its step.
-        let is_quiet = |node: &u32| !execution.is_busy_at(&execution.node(*node).upstream);
-        let quiet: Vec<u32> = execution.joins.keys().copied().filter(is_quiet).collect();
-        let compared = execution.joins.len() * (execution.joins.len() + execution.live_at.len());
-        self.spend(compared as u64 / COMPARISONS_PER_FUEL);
-        for node in quiet {
-            let mut arrivals = self.executions[id].joins.remove(&node).unwrap_or_default();
-            self.forget_arrivals(id, node, 0..arrivals.len());
-            // Group the messages by edge. The stable sort keeps the order of arrival within each edge.
-            arrivals.sort_by_key(|input| input.edge);
-            self.add_step(id, NodeIndex(node), arrivals);
-        }
-    }
-
-    /// Deletes the rows of messages that have arrived at a join.
-    pub(super) fn forget_arrivals(
-        &mut self,
-        id: ExecutionId,
-        node: u32,
-        numbers: std::ops::Range<usize>,
-    ) {
-        for arrival in numbers {
-            self.writes.delete(join_key(id, node, arrival as u32));
-        }
     }
 }
 

@@ -342,6 +342,7 @@ impl Partition {
                 is_unsuccessful: false,
                 steps_changed: BTreeSet::new(),
                 live_at: BTreeMap::new(),
+                dead_at: BTreeMap::new(),
                 waiting: 0,
                 details_bytes: 0,
                 inputs: 0,

@@ -171,13 +171,11 @@ impl Partition {
         if dead == 0 {
             self.end(id, ExecutionState::Succeeded, "", SYSTEM, "");
         } else {
-            self.end(
-                id,
-                ExecutionState::Failed,
-                &format!("{dead} dead step(s)"),
-                SYSTEM,
-                "",
-            );
+            let mut reason = format!("{dead} dead step(s)");
+            if !execution.joins.is_empty() {
+                reason.push_str("; a join runs when they are redriven or skipped");
+            }
+            self.end(id, ExecutionState::Failed, &reason, SYSTEM, "");
         }
     }
 

@@ -23,6 +23,7 @@ mod fan_outs;
 mod flowing;
 mod input;
 mod items;
+mod joining;
 mod jumping;
 mod large;
 mod late;

@@ -1,5 +1,6 @@
-//! I11: everything finishes after the faults stop. Executions end, and no row of a queue, lease, join, turn or call
-//! remains. No flow stays in a transition, and every client gets its answer.
+//! I11: everything finishes after the faults stop. Executions end, and no row of a queue, lease, turn or call
+//! remains. No flow stays in a transition, and every client gets its answer. The joins of failed executions keep their rows
+//! for a redrive; I5 checks that no others do.
 
 use tidemill_core::memory::MemoryRows;
 use tidemill_rows::{
@@ -60,7 +61,6 @@ pub fn work_left(partition: PartitionId, rows: &MemoryRows) -> Option<String> {
         [
             Table::Queue,
             Table::Lease,
-            Table::Join,
             Table::Turn,
             Table::Call,
             Table::Return,

@@ -9,10 +9,10 @@ use tidemill_core::memory::MemoryRows;
 use tidemill_rows::{
     key::Table,
     table::{
-        ArmedFlowRow, ExecutionRow, LeaseRow, RequestRow, ScheduleRow, StepRow, StepState, Timer,
-        TimerKind, armed_flow_key, calls_prefix, execution_key, joins_prefix, lease_key,
-        messages_prefix, queue_key, request_of_timer_value, schedule_key, step_key, step_of_key,
-        steps_prefix, timer_key, timer_of_key,
+        ArmedFlowRow, ExecutionRow, ExecutionState, LeaseRow, RequestRow, ScheduleRow, StepRow,
+        StepState, Timer, TimerKind, armed_flow_key, calls_prefix, execution_key, joins_prefix,
+        lease_key, messages_prefix, queue_key, request_of_timer_value, schedule_key, step_key,
+        step_of_key, steps_prefix, timer_key, timer_of_key,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, PartitionId, StepId};
@@ -40,7 +40,7 @@ pub fn of_execution(id: ExecutionId, rows: &MemoryRows) -> Checked {
         return Ok(());
     };
     let joins = view::with_prefix(rows, &joins_prefix(id)).len();
-    if joins > 0 && row.state.is_ended() {
+    if joins > 0 && !can_continue(&row) {
         return violation(format!(
             "{id} is {}, but {joins} messages wait at joins",
             row.state
@@ -57,6 +57,11 @@ pub fn of_execution(id: ExecutionId, rows: &MemoryRows) -> Checked {
         }
     }
     Ok(())
+}
+
+/// Returns true if the execution runs, or a redrive of its dead steps can continue it.
+fn can_continue(row: &ExecutionRow) -> bool {
+    !row.state.is_ended() || (row.state == ExecutionState::Failed && row.dead > 0)
 }
 
 fn of_step(id: StepId, step: &StepRow, execution: &ExecutionRow, rows: &MemoryRows) -> Checked {
@@ -180,9 +185,9 @@ pub fn whole(partition: PartitionId, rows: &MemoryRows) -> Checked {
     for (key, _) in view::table(rows, partition, Table::Join) {
         let id = step_of_key(&key).map(|id| id.execution).unwrap_or_default();
         let execution: Option<ExecutionRow> = view::row(rows, &execution_key(id))?;
-        if execution.is_none_or(|row| row.state.is_ended()) {
+        if execution.is_none_or(|row| !can_continue(&row)) {
             return violation(format!(
-                "a message waits at a join of {id}, which is not running"
+                "a message waits at a join of {id}, which cannot continue"
             ));
         }
     }

@@ -94,7 +94,7 @@ fn unknown_target_fails_the_step_with_a_reason() {
     assert_eq!(bench.state(id), ExecutionState::Failed);
 }
 
-const JOIN: &str = "name: join\ngraph:\n  nodes: [{id: a, componentId: w, function: f}, {id: b, componentId: w, function: f}, {id: c, componentId: w, function: f}, {id: j, componentId: w, function: f, join: all}]\n  edges: [{source: a, target: b}, {source: a, target: c}, {source: b, target: j}, {source: c, target: j}]\n";
+pub(super) const JOIN: &str = "name: join\ngraph:\n  nodes: [{id: a, componentId: w, function: f}, {id: b, componentId: w, function: f}, {id: c, componentId: w, function: f}, {id: j, componentId: w, function: f, join: all}]\n  edges: [{source: a, target: b}, {source: a, target: c}, {source: b, target: j}, {source: c, target: j}]\n";
 
 #[test]
 fn join_runs_once_with_all_messages_grouped_by_edge() {
@@ -125,22 +125,6 @@ fn join_runs_once_with_all_messages_grouped_by_edge() {
     bench.succeed(join.task, &[json!("done")]);
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
     assert_eq!(bench.count(Table::Join), 0);
-}
-
-#[test]
-fn join_runs_when_one_branch_is_dead() {
-    let mut bench = Bench::with_worker(10);
-    let flow = bench.arm(JOIN);
-    let id = bench.start(flow, json!(0));
-    let a = bench.take();
-    bench.succeed(a.task, &[json!(1)]);
-    let (b, c) = (bench.take(), bench.take());
-    bench.succeed(b.task, &[json!("b")]);
-    bench.fail(c.task, true);
-    let join = bench.take();
-    assert_eq!(join.inputs.len(), 1);
-    bench.succeed(join.task, &[]);
-    assert_eq!(bench.state(id), ExecutionState::Failed);
 }
 
 #[test]
