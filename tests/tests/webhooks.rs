@@ -378,6 +378,26 @@ async fn webhook_secret_is_neither_stored_nor_logged() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sender_gets_no_data_if_the_respond_step_is_not_reached() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let document = "name: orders\ntrigger: {webhook: {reply: wait}}\n\
+        graph: {nodes: [{id: a, componentId: log, function: write}, \
+        {id: r, componentId: respond, function: reply, fields: {body: [shipped]}}], \
+        edges: [{source: a, target: r, config: {condition: 'pin = 7'}}]}";
+    cluster.client().await?.apply_and_start(document).await?;
+    for (body, expected) in [
+        (r#"{"pin": 7}"#, r#"["shipped"]"#),
+        (r#"{"pin": 8}"#, "null"),
+    ] {
+        let address = &cluster.node(1).http;
+        let answer = send(address, "POST /hook/orders", &[JSON], body.as_bytes()).await?;
+        ensure!(answer.status == 200, "{answer:?}");
+        ensure!(answer.json().to_string() == expected, "{answer:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_caller_gets_its_response_when_the_leader_is_killed() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     let client = cluster.client().await?;
