@@ -1,9 +1,11 @@
-//! Validates the graph of a flow: ids, edges, roots, unreachable nodes, cycles and joins.
+//! Validates the graph of a flow: ids, edges, roots, unreachable nodes, cycles, joins and pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemill_types::flow::{FlowDocument, FlowNode, Join};
+use tidemill_types::flow::{FlowDocument, FlowNode, Join, On};
 
+use crate::Builtin;
+use crate::compile::keeps_place;
 use crate::graph::Digraph;
 use crate::problem::{Problem, child, code};
 use crate::read::quoted;
@@ -25,6 +27,7 @@ pub(super) fn check(doc: &FlowDocument) -> Vec<Problem> {
     topology.check_edges();
     topology.check_roots();
     topology.check_cycles();
+    topology.check_pages();
     topology.problems
 }
 
@@ -86,13 +89,36 @@ impl<'d> Topology<'d> {
             if let (Some(source), Some(target)) = (source, target) {
                 self.edges.push((source, target, position));
             }
-            let error = edge.on == tidemill_types::flow::On::Error;
+            let error = edge.on == On::Error;
             let kind = (&edge.source, &edge.target, error, &edge.config.condition);
             if let Some(first) = seen.insert(kind, position) {
                 let message =
                     format!("the same as /graph/edges/{first}: each message goes both ways");
                 self.problems
                     .push(Problem::warning(pointer, code::DUPLICATE_EDGE, message));
+            }
+        }
+    }
+
+    /// Warns about nodes that keep only one of the pages that reach them. A small test never has a second page.
+    fn check_pages(&mut self) {
+        let (nodes, all) = (self.nodes(), &self.doc.graph.edges);
+        let carries_pages = |(_, target, position): &&(usize, usize, usize)| {
+            nodes[*target].join != Join::All && all[*position].on != On::Error
+        };
+        let edges = self.edges.iter().filter(carries_pages);
+        let graph = Digraph::new(nodes.len(), edges.map(|edge| (edge.0, edge.1)));
+        let paged = graph.reachable((0..nodes.len()).filter(|at| has_pages(&nodes[*at])));
+        for (at, node) in nodes.iter().enumerate().filter(|(at, _)| paged[*at]) {
+            if let Some(loss) = loss_of_pages(node) {
+                let message = format!(
+                    "{loss}, but an earlier node may read several pages: collect them with `join: all`"
+                );
+                self.problems.push(Problem::warning(
+                    node_pointer(at, ""),
+                    code::CONFLICT,
+                    message,
+                ));
             }
         }
     }
@@ -226,4 +252,27 @@ impl<'d> Topology<'d> {
 
 fn node_pointer(position: usize, rest: &str) -> String {
     format!("/graph/nodes/{position}{rest}")
+}
+
+/// Returns whether a node sends a message for each page. Nodes with `new` have a warning of their own.
+fn has_pages(node: &FlowNode) -> bool {
+    match Builtin::from_component(&node.component_id) {
+        Some(Builtin::Http) => node.fields.contains_key("pages"),
+        Some(Builtin::Table) => node.function == "read" && !keeps_place(node),
+        _ => false,
+    }
+}
+
+/// Returns how a node loses all of its messages but one, if it does.
+fn loss_of_pages(node: &FlowNode) -> Option<&'static str> {
+    let is_true = |key| node.fields.get(key).is_some_and(|value| *value == true);
+    let path = node.fields.get("path").and_then(|path| path.as_str());
+    let has_one_path = path.is_some_and(|path| !path.contains("{%"));
+    match Builtin::from_component(&node.component_id)? {
+        Builtin::Respond => Some("only its first message is the answer"),
+        Builtin::File if node.function == "write" && is_true("overwrite") && has_one_path => {
+            Some("each message replaces the file")
+        }
+        _ => None,
+    }
 }
