@@ -63,6 +63,7 @@ impl Catalog {
         let change = (("add", &**add), &**remove);
         let owners = self.owners_after(scope.tenant, &row.creator, &before, change, rows)?;
         self.check_removal(scope, (id, &row), &before, &owners, rows)?;
+        self.check_opening(scope, (id, &row), &before, &owners, rows)?;
         if owners.is_private && !before.is_private {
             require_named(scope, &owners, add)?;
         }
@@ -99,6 +100,7 @@ impl Catalog {
         let after = (("owners", given), removed.as_slice());
         let owners = self.owners_after(scope.tenant, &row.creator, &before, after, rows)?;
         self.check_removal(scope, (id, row), &before, &owners, rows)?;
+        self.check_opening(scope, (id, row), &before, &owners, rows)?;
         self.require_confirmed(scope, ("owners", given), [&before, &owners], rows)?;
         Ok(owners)
     }
@@ -131,6 +133,34 @@ impl Catalog {
             .into());
         }
         // Those who run the flow in another environment could neither see nor stop it any more.
+        self.require_control_where_it_ran(scope, (id, row), rows)
+    }
+
+    /// Checks that the caller shows a private flow to others only with the right to start it wherever it has run. They would
+    /// see its executions there too.
+    fn check_opening(
+        &self,
+        scope: &Scope,
+        flow: (FlowId, &FlowRow),
+        before: &FlowOwners,
+        after: &FlowOwners,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let is_new = |owner| !before.accounts.contains(owner);
+        let opens = before.is_private && (!after.is_private || after.accounts.iter().any(is_new));
+        if !opens || may_take_over(scope) {
+            return Ok(());
+        }
+        self.require_control_where_it_ran(scope, flow, rows)
+    }
+
+    /// Checks a caller whose grants name environments. `flows.write` would not do, because it counts in all of them.
+    fn require_control_where_it_ran(
+        &self,
+        scope: &Scope,
+        (id, row): (FlowId, &FlowRow),
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
         for id in row.deployment_ids(id) {
             let deployment = self.deployment(id, rows)?;
             if deployment.activation > 0 {

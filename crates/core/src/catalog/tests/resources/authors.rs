@@ -92,3 +92,43 @@ fn editor_without_a_grant_for_environments_is_no_limited_author() {
     bench.publish().expect("published");
     assert_eq!(bench.deploy(to("orders")), Ok(2));
 }
+
+#[test]
+fn owner_with_a_grant_for_staging_cannot_open_what_runs_in_default() {
+    let change = |scope: Scope, add: &str, remove: &[&str]| {
+        let owner = |text: &str| {
+            let (kind, name) = text.split_once(':').unwrap_or((text, ""));
+            tidemill_api::v1::FlowOwner {
+                r#type: kind.into(),
+                name: name.into(),
+                confirmation: String::new(),
+            }
+        };
+        let request = tidemill_api::v1::ChangeFlowOwnersRequest {
+            flow: "orders".into(),
+            add: vec![owner(add)],
+            remove: remove.iter().copied().map(owner).collect(),
+            request_id: add.into(),
+        };
+        CatalogCommand::ChangeOwners { scope, request }
+    };
+    let mut bench = Bench::with_versions(1);
+    for name in ["ada", "bob"] {
+        bench.store(name, user(&[])).expect("created");
+    }
+    bench.deploy(to("orders")).expect("started");
+    bench
+        .ask(change(Scope::open(), "user:ada", &["tenant"]))
+        .expect("private");
+    let ada = Scope {
+        actor: "user:ada".into(),
+        ..of_staging()
+    };
+    for added in ["tenant", "user:bob"] {
+        let answer = bench.ask(change(ada.clone(), added, &[]));
+        assert!(
+            matches!(answer, Err(Rejection::PermissionElsewhere { .. })),
+            "{answer:?}"
+        );
+    }
+}
