@@ -301,7 +301,15 @@ impl<S: Site> Attempt<'_, S> {
                 problem,
                 after,
                 needs_key,
-            }) => self.retry(step, &prepared.request, problem, after, needs_key),
+                is_foreign,
+            }) => self.retry(
+                step,
+                &prepared.request,
+                problem,
+                after,
+                needs_key,
+                is_foreign,
+            ),
             // The token was issued a moment ago, so there is no newer one. Perhaps some servers of the API do not know
             // it yet.
             Some(Outcome::Expired(problem))
@@ -545,6 +553,7 @@ impl<S: Site> Attempt<'_, S> {
         problem: Problem,
         asked: Option<Duration>,
         may_have_acted: bool,
+        is_foreign: bool,
     ) -> Result<Ended, ErrorRow> {
         if asked.is_none() && problem.details["status"] != 429 {
             return Err(error_row(problem, false));
@@ -579,8 +588,10 @@ impl<S: Site> Attempt<'_, S> {
         let jitter = self.site.jitter(after);
         let most = Duration::from_millis(REBOUND_DELAY_MS_MAX);
         let (tenant, name) = (step.tenant(), step.connection.as_str());
-        // Steps without a connection call different APIs, so the others need not wait.
-        let is_alone = name.is_empty() || (asked.is_none() && self.rates.refused(tenant, name));
+        // Steps without a connection call different APIs, so the others need not wait. And anybody may own the server behind
+        // a redirect.
+        let is_alone =
+            name.is_empty() || is_foreign || (asked.is_none() && self.rates.refused(tenant, name));
         let pause = if is_alone {
             Duration::ZERO
         } else {

@@ -110,6 +110,8 @@ pub enum Outcome {
         after: Option<Duration>,
         /// The request may have taken effect. So it must be sent with the same idempotency key, to the same server.
         needs_key: bool,
+        /// The answer is that of another origin, after a redirect. It says nothing about other requests to the API.
+        is_foreign: bool,
     },
     /// Sending the request again does not help.
     Failed(Problem),
@@ -142,6 +144,9 @@ impl Outcome {
         };
         let verdict = request.judge(event);
         let needs_key = request.needs_key(event);
+        let is_foreign = result
+            .as_ref()
+            .is_ok_and(|answer| answer.url.origin() != request.url.origin());
         let problem = match result {
             Ok(answer) if verdict == Verdict::Success => return Self::Answered(answer),
             Ok(answer) => Problem::answered(request, &answer, verdict),
@@ -153,6 +158,7 @@ impl Outcome {
                 problem,
                 after,
                 needs_key,
+                is_foreign,
             },
             Verdict::Unknown => Self::Unknown(problem),
             Verdict::Success | Verdict::Fail => Self::Failed(problem),

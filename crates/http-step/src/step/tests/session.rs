@@ -8,13 +8,15 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::{Reach, Settings, Token, Transport};
 
-/// Leaves the outcome of each request unknown unless the status is 200, 401 or 504, and fails each login.
+/// Leaves the outcome of each request unknown unless the status is 200, 401, 429 or 504, and fails each login.
 #[derive(Default)]
 struct Api {
     status: u16,
     idempotency_header: &'static str,
     is_login_down: bool,
     answers_at_stop: bool,
+    /// The address from which the status 429 comes.
+    redirects_to: Option<&'static str>,
     /// The body of an answer with the status 200 and the type of JSON. By default, the answer links to itself.
     body: Option<&'static [u8]>,
     calls: Mutex<Vec<&'static str>>,
@@ -57,7 +59,17 @@ impl Transport for Api {
                 },
                 after: Some(2 * PAUSE_MAX),
                 needs_key: true,
+                is_foreign: false,
             },
+            429 => {
+                let url = self
+                    .redirects_to
+                    .map_or(request.url.clone(), |url| url.parse().unwrap());
+                let asked = ("retry-after".parse().unwrap(), 30.into());
+                let answer =
+                    Answer::relayed(429, [asked].into_iter().collect(), Bytes::new(), url, false);
+                Outcome::of(request, Ok(answer))
+            }
             _ => Outcome::Unknown(problem),
         }
     }
@@ -176,6 +188,25 @@ async fn pause_that_is_too_long_does_not_hide_that_the_request_may_have_taken_ef
     step.task.fields = r#"{"method": "POST"}"#.into();
     let (ended, _) = Attempts::default().run(&api, &mut step).await;
     assert!(matches!(ended, Ended::Failed(error) if error.code == OUTCOME_UNKNOWN));
+}
+
+#[tokio::test]
+async fn server_behind_a_redirect_pauses_only_its_own_step() {
+    for (redirects_to, seconds) in [(None, 30), (Some("https://customer.example/avatar"), 0)] {
+        let api = Arc::new(Api {
+            status: 429,
+            redirects_to,
+            ..Api::default()
+        });
+        let mut step = step_of(ServedTask::default());
+        step.task.fields = r#"{"path": "/avatar"}"#.into();
+        let (ended, _) = Attempts::default().run(&api, &mut step).await;
+        let Ended::Throttled { after, pause, .. } = ended else {
+            panic!("the step must wait")
+        };
+        assert!(after.as_secs() >= 30);
+        assert_eq!(pause.as_secs(), seconds);
+    }
 }
 
 #[tokio::test]
