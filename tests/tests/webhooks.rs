@@ -385,14 +385,11 @@ async fn sender_gets_no_data_if_the_respond_step_is_not_reached() -> Result<()> 
         {id: r, componentId: respond, function: reply, fields: {body: [shipped]}}], \
         edges: [{source: a, target: r, config: {condition: 'pin = 7'}}]}";
     cluster.client().await?.apply_and_start(document).await?;
-    for (body, expected) in [
-        (r#"{"pin": 7}"#, r#"["shipped"]"#),
-        (r#"{"pin": 8}"#, "null"),
-    ] {
+    for (body, expected) in [(r#"{"pin": 7}"#, r#"["shipped"]"#), (r#"{"pin": 8}"#, "")] {
         let address = &cluster.node(1).http;
         let answer = send(address, "POST /hook/orders", &[JSON], body.as_bytes()).await?;
         ensure!(answer.status == 200, "{answer:?}");
-        ensure!(answer.json().to_string() == expected, "{answer:?}");
+        ensure!(*answer.body == *expected.as_bytes(), "{answer:?}");
     }
     Ok(())
 }

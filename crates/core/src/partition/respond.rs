@@ -76,6 +76,21 @@ pub(super) fn respond(
 }
 
 impl Partition {
+    /// Gives an execution an empty response if its flow has a `respond` node, and none has run. The author has chosen what
+    /// callers see, so one who fails a check before that node must not get the data of the last step instead.
+    pub(super) fn reply_with_nothing(&mut self, id: ExecutionId) {
+        let execution = &self.executions[id];
+        let mut nodes = execution.plan.nodes.iter();
+        if execution.row.reply.is_none() && nodes.any(|node| node.respond.is_some()) {
+            let nothing = Message {
+                data: Bytes::from_static(b"null"),
+                metadata: Bytes::from(json!({ "status": Respond::default().status }).to_string()),
+                ..Message::default()
+            };
+            self.keep_reply(id, nothing);
+        }
+    }
+
     /// Stores the response of an execution.
     /// Later responses are ignored, because the caller has already received the first one.
     pub(super) fn keep_reply(&mut self, id: ExecutionId, reply: Message) {

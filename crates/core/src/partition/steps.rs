@@ -169,6 +169,7 @@ impl Partition {
         }
         let dead = execution.row.dead;
         if dead == 0 {
+            self.reply_with_nothing(id);
             self.end(id, ExecutionState::Succeeded, "", SYSTEM, "");
         } else {
             let mut reason = format!("{dead} dead step(s)");

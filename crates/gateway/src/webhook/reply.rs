@@ -64,7 +64,7 @@ pub(super) async fn wait(
             execution_id: execution_id.to_owned(),
             // At least 1, because 0 means the default.
             timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
-            with_output: !trigger.responds,
+            with_output: true,
             or_reply: true,
         };
         let asked = timeout_at(deadline, answer(caller, request));

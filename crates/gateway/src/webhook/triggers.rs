@@ -34,8 +34,6 @@ pub(super) struct Trigger {
     pub environment: String,
     /// `None` if the flow accepts no webhook requests.
     pub webhook: Option<WebhookTrigger>,
-    /// Whether the graph has a `respond` node. Its author then chooses what senders see, so they never get other data.
-    pub responds: bool,
     /// Whether the log already says that answers of the flow lack headers.
     has_warned: AtomicBool,
 }
@@ -249,10 +247,7 @@ fn trigger_of(
                 .unwrap_or_default(),
         )
     })?;
-    let respond = flow::Builtin::Respond.component();
-    let mut nodes = document.graph.nodes.iter();
     Ok(Trigger {
-        responds: nodes.any(|node| node.component_id == respond),
         flow,
         environment: environment.to_owned(),
         webhook: document.webhook(),

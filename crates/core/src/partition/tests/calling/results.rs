@@ -28,6 +28,16 @@ fn output_sees_the_status_of_a_call() {
 }
 
 #[test]
+fn flow_that_does_not_reach_its_respond_node_returns_no_data() {
+    let child = r#"{name: child, graph: {edges: [{source: a, target: b, config: {condition: 'pin = 7'}}], nodes: [
+        {id: a, componentId: log, function: write}, {id: b, componentId: respond, function: reply}]}}"#;
+    let mut pair = Pair::new(&calling(&format!("flow: child, {RESPONSE}"), ""), child);
+    let id = pair.start(json!({"pin": 8}));
+    let nothing = json!({"body": null, "status": 200});
+    assert_eq!(pair.caller.outputs(id, 0), [nothing]);
+}
+
+#[test]
 fn output_sees_the_status_of_each_item_and_null_for_a_failed_one() {
     let fields = format!("{EACH}, maxFailures: 1, {RESPONSE}");
     let mut pair = Pair::new(&calling(&fields, ""), ANSWERING);
