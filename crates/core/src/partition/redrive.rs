@@ -75,11 +75,16 @@ impl Partition {
         }
         // A skip without a result sends no message, and is the way to close a replaced execution.
         let closes = matches!(repair, Some(Repair::Skip { result: None, .. }));
-        let is_replaced = match self.check_not_replaced(id, rows) {
-            Err(DecideError::Rejected(_)) if closes => true,
-            checked => checked.map(|()| false)?,
-        };
+        if !closes {
+            self.check_not_replaced(id, rows)?;
+        }
         self.hydrate(id, rows)?;
+        let is_replaced = closes
+            && !self.executions[id].joins.is_empty()
+            && match self.check_not_replaced(id, rows) {
+                Err(DecideError::Rejected(Rejection::StartedAnew(_))) => true,
+                checked => checked.map(|()| false)?,
+            };
         let execution = &self.executions[id];
         let is_dead = |number: &u32| {
             execution

@@ -1,5 +1,6 @@
 //! Tests of joins after dead steps.
 
+use tidemill_rows::{Mutation, table::execution_key};
 use tidemill_types::level::Feature;
 
 use super::{copies::start_anew, flowing::JOIN, repairing::repair, *};
@@ -57,6 +58,23 @@ fn skip_runs_no_join_of_an_execution_that_was_started_anew() {
     assert!(bench.grants.is_empty(), "the copy has run the join");
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
     assert_eq!(bench.count(Table::Join), 0);
+}
+
+#[test]
+fn skip_keeps_the_arrivals_while_it_is_unknown_whether_a_copy_has_run_the_join() {
+    let mut bench = Bench::with_worker(10);
+    let id = with_dead_branch(&mut bench);
+    let flow = bench.execution(id).flow;
+    let copy = start_anew(&mut bench, flow, id, "1").expect("a copy");
+    bench.cancel_by_hand(copy);
+    bench.fail_over();
+    let (key, value) = (execution_key(copy), Bytes::from_static(b"\xff"));
+    bench.rows.apply(&[Mutation::Put { key, value }]);
+    bench
+        .ask(repair(id, 2, Repair::skip(None)))
+        .expect_err("the copy is damaged");
+    assert_eq!(bench.state(id), ExecutionState::Failed);
+    assert_eq!(bench.count(Table::Join), 1);
 }
 
 #[test]
