@@ -31,6 +31,7 @@ mod execution;
 mod failure;
 mod fan_outs;
 mod forget;
+mod held_pages;
 mod input;
 mod joins;
 mod kept_steps;
@@ -62,7 +63,7 @@ mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemill_rows::{EncodedBatch, Epoch, journal::NewRecord, table::QueueRow};
+use tidemill_rows::{EncodedBatch, Epoch, journal::NewRecord};
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId, StepId, Timestamp,
     level::{Feature, Levels},
@@ -153,7 +154,7 @@ pub struct Partition {
     fan_outs: FanOuts,
     work: Work,
     /// Pending steps for further pages that are not in `work` yet, see `release_pages`.
-    held_pages: BTreeMap<ExecutionId, VecDeque<(StepId, QueueRow)>>,
+    held_pages: BTreeMap<ExecutionId, held_pages::HeldPages>,
     /// The executions of flows with `concurrency`, by key.
     lines: Lines,
     /// True after the first start of another tenant than `default`. Then no tenant may fill the whole backlog.

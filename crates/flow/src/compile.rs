@@ -16,6 +16,7 @@ use super::builtin::Builtin;
 use super::canonical::{canonical_fields, canonical_value};
 use super::form::Form;
 use super::graph::Digraph;
+use super::pages::{keeps_place, order_pages};
 use super::plan::{EdgeIndex, NodeIndex, Plan, PlanEdge, PlanNode, RetryPolicy, Wait};
 use super::problem::{Problem, code};
 use super::python;
@@ -57,12 +58,14 @@ fn plan_of(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
     let nodes = doc.graph.nodes.iter().map(|node| compile_node(node, doc));
     let mut nodes: Vec<PlanNode> = nodes.collect();
     connect(&mut nodes, &edges);
+    order_pages(&doc.graph.nodes, &mut nodes, &edges);
     let input = doc.input.as_ref();
     Ok(Plan {
         name: doc.name.as_deref().unwrap_or_default().into(),
         labels: doc.labels.clone(),
         label: doc.label.as_deref().map(crate::Label::new),
         roots: roots(&nodes, &edges),
+        responds: nodes.iter().any(|node| node.respond.is_some()),
         nodes,
         edges,
         timeout_ms: doc.timeout.map(|timeout| timeout.ms),
@@ -134,12 +137,6 @@ fn compile_edge(edge: &Edge, node_by_id: &BTreeMap<Arc<str>, NodeIndex>) -> Plan
     }
 }
 
-/// Returns whether the node is a connector with `new`.
-pub(crate) fn keeps_place(node: &FlowNode) -> bool {
-    Builtin::from_component(&node.component_id).is_some_and(Builtin::is_connector)
-        && node.fields.get("new").is_some_and(Value::is_object)
-}
-
 fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
     let builtin = Builtin::from_component(&node.component_id);
     let (mut wait, mut expression, mut respond) = (None, None, None);
@@ -184,6 +181,7 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
         outgoing: Vec::new(),
         incoming: Vec::new(),
         upstream: Vec::new(),
+        page_waits_for: Vec::new(),
         expression,
         wait,
         respond,

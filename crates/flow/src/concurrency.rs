@@ -104,7 +104,7 @@ pub(crate) fn check_cancelling(doc: &FlowDocument) -> Option<Problem> {
         .graph
         .nodes
         .iter()
-        .find(|node| crate::compile::keeps_place(node))?
+        .find(|node| crate::pages::keeps_place(node))?
         .id;
     let message = format!(
         "cancelPrevious would lose items: the node {id:?} has `new`, so the items of a cancelled execution do not come again; choose another value"

@@ -212,7 +212,7 @@ impl ConnectorPlan {
     /// Returns whether a step may be followed by another one for the next page.
     #[must_use]
     pub fn has_pages(&self) -> bool {
-        self.keeps_place() || matches!(self.function.effect, Effect::Lists { has_pages: true })
+        self.keeps_place() || self.function.has_pages()
     }
 
     /// Returns whether a step can be repeated without harm, whatever its connection is.

@@ -19,6 +19,7 @@ mod label;
 mod level;
 mod message;
 mod only_node;
+mod pages;
 mod plan;
 mod problem;
 pub mod python;

@@ -68,6 +68,8 @@ pub struct Plan {
     pub schedule: Option<Schedule>,
     /// How the flow handles webhook requests. `None` if it accepts none.
     pub webhook: Option<WebhookTrigger>,
+    /// Whether the flow has a `respond` node.
+    pub responds: bool,
     /// The part of the document that needs the highest level of the cluster.
     pub newest_part: Option<crate::NewPart>,
     /// Approximate memory of the parsed expressions. It can be a thousand times the size of the document.
@@ -118,6 +120,8 @@ pub struct PlanNode {
     /// All nodes from which this one can be reached, sorted. Only set for `join: all`: the node waits until none of
     /// them has steps left.
     pub upstream: Vec<NodeIndex>,
+    /// The later nodes that must have no steps left before this one reads its next page, sorted. Empty if order does not matter.
+    pub page_waits_for: Vec<NodeIndex>,
     /// The expression of a `transform` or `respond` node (`fields.expression`), or the one that computes the end of a
     /// `wait` (`fields.until`).
     pub expression: Option<Expression>,
@@ -140,6 +144,11 @@ pub struct PlanNode {
 }
 
 impl PlanNode {
+    /// Returns whether the node's steps wait for a time or an answer, which may take days.
+    pub fn waits(&self) -> bool {
+        self.wait.is_some() || self.wait_for.is_some()
+    }
+
     /// Returns whether the partition's leader runs the steps of this node itself, without a worker.
     pub fn runs_on_leader(&self) -> bool {
         self.builtin.is_some_and(Builtin::runs_on_leader)

@@ -106,7 +106,6 @@ impl Checker {
         for (position, edge) in edges.iter().enumerate() {
             self.check_edge(&child("/graph/edges", position), edge);
         }
-        self.check_respond_to_new(doc);
         self.problems.extend(topology::check(doc));
     }
 

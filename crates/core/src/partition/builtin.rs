@@ -167,6 +167,12 @@ impl Partition {
         if self.is_detached(id) {
             return self.send_input_on(id, rows);
         }
+        let (execution, step) = self.executions.step(id);
+        if !execution.node(step.node).runs_on_leader() && !step.has_asked {
+            // The previous leader has held this step.
+            self.hold_page(id);
+            return Ok(());
+        }
         if may_wait && self.postpone_fan_out(id) {
             return Ok(());
         }

@@ -80,8 +80,7 @@ impl Partition {
     /// callers see, so one who fails a check before that node must not get the data of the last step instead.
     pub(super) fn reply_with_nothing(&mut self, id: ExecutionId) {
         let execution = &self.executions[id];
-        let mut nodes = execution.plan.nodes.iter();
-        if execution.row.reply.is_none() && nodes.any(|node| node.respond.is_some()) {
+        if execution.row.reply.is_none() && execution.plan.responds {
             let nothing = Message {
                 data: Bytes::from_static(b"null"),
                 metadata: Bytes::from(json!({ "status": Respond::default().status }).to_string()),

@@ -5,14 +5,13 @@
 use bytes::Bytes;
 use tidemill_flow::{Builtin, NodeIndex, On};
 use tidemill_rows::{
-    Stored as _,
     journal::{NewRecord, kind},
     table::{ErrorRow, REQUEST_SUCCEEDED, StepState, queue_key},
 };
 use tidemill_types::{
-    ExecutionId, StepId,
+    StepId,
     level::Feature,
-    limits::{EXECUTION_STEPS_MAX, PAGE_WAITS_AT_STEPS, STEP_PLACE_BYTES_MAX},
+    limits::{EXECUTION_STEPS_MAX, STEP_PLACE_BYTES_MAX},
 };
 
 use super::{
@@ -26,8 +25,6 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
-/// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
-const CALLS_PER_STEP: u32 = 100;
 /// After this number of attempts, a step that a machine returns waits: one second longer each time. A machine could otherwise
 /// fill the log with one step. The step does not fail, because its connection may only be busy.
 const ATTEMPTS_WITHOUT_DELAY: u32 = 100;
@@ -205,43 +202,9 @@ impl Partition {
                 (step.place, step.replaced_input) = (place, replaced_input);
                 step.first_page_at = first_page_at;
             });
-            let row = self.queue_row(next);
-            self.writes.put_fresh(queue_key(next), row.to_bytes());
-            self.held_pages
-                .entry(id.execution)
-                .or_default()
-                .push_back((next, row));
-            self.settle(id.execution);
+            self.queue_page(next);
         }
         CompletionStatus::Accepted
-    }
-
-    /// Lets the steps for further pages run, while their execution has little else to do. Otherwise, a long list would fill
-    /// the queues faster than the next nodes empty them.
-    ///
-    /// A held step has its queue row, and only this leader holds it. So each change of leader lets one more page pass.
-    pub(super) fn release_pages(&mut self, id: ExecutionId) {
-        while let Some(held) = self.held_pages.get_mut(&id) {
-            let execution = &self.executions[id];
-            let (mut working, mut calling) = (0, 0);
-            for (node, count) in &execution.live_at {
-                match execution.node(*node) {
-                    // These may wait for days.
-                    node if node.wait.is_some() || node.wait_for.is_some() => {}
-                    node if node.builtin == Some(Builtin::Subflow) => calling += count,
-                    _ => working += count,
-                }
-            }
-            let working = (working + calling / CALLS_PER_STEP) as usize;
-            if working >= held.len() + PAGE_WAITS_AT_STEPS as usize {
-                return;
-            }
-            let (next, row) = held.pop_front().expect("empty lists are removed");
-            if held.is_empty() {
-                self.held_pages.remove(&id);
-            }
-            self.work.enqueue(next, row, self.writes.now());
-        }
     }
 
     /// Returns true if the step belongs to an `http` node with `wait: false`.

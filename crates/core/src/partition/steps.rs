@@ -16,7 +16,9 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, StepId, environment::qualified};
 
-use super::{Partition, SYSTEM, activity::Counted, execution::step_bytes, work::tier};
+use super::{
+    Partition, SYSTEM, activity::Counted, execution::step_bytes, joins::count_at, work::tier,
+};
 use crate::command::FlowFailure;
 
 impl Partition {
@@ -43,7 +45,7 @@ impl Partition {
         execution.row.live += 1;
         execution.inputs += inputs.len();
         execution.row.bytes += STEP_BYTES;
-        *execution.live_at.entry(node.0).or_insert(0) += 1;
+        count_at(&mut execution.live_at, node.0, false, true);
         let from = inputs.first().map_or(0, |input| input.from_step);
         let row = Box::new(StepRow {
             node: node.0,
@@ -102,6 +104,7 @@ impl Partition {
             environment: execution.row.environment.clone(),
             // A step that runs again has already sent its input on, or has already asked for its answer.
             sends_input: (node.is_detached && step.outputs == 0) || step.has_asked,
+            is_held: false,
             account: if *node.component == *COMPONENT {
                 execution.row.account.clone()
             } else {
@@ -253,10 +256,10 @@ pub(super) fn is_code(node: &PlanNode) -> bool {
     *node.component == *COMPONENT && *node.function == *FUNCTION
 }
 
-/// Returns true if the leader must first do something for a pending step: run it, or send its input on.
+/// Returns true if the leader must first do something for a pending step: run it, send its input on, or hold its page.
 pub(super) fn is_for_leader(row: &QueueRow) -> bool {
     let builtin = Builtin::from_component(&row.component);
-    row.sends_input || builtin.is_some_and(Builtin::runs_on_leader)
+    row.sends_input || row.is_held || builtin.is_some_and(Builtin::runs_on_leader)
 }
 
 /// Creates an error that the server has found itself.

@@ -10,6 +10,13 @@ pub(crate) struct Function {
     pub(super) fields: &'static [Spec],
 }
 
+impl Function {
+    /// Returns whether the function may take several steps even without the field `new`.
+    pub fn has_pages(&self) -> bool {
+        self.effect == Effect::Lists { has_pages: true }
+    }
+}
+
 /// Decides whether a step may be repeated, and whether it has `items` or `idempotent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tidemill_types::{
     credential::is_credential_header,
-    flow::{FlowDocument, FlowDuration, FlowNode, Join},
+    flow::{FlowDuration, FlowNode},
 };
 
 use super::Checker;
@@ -224,20 +224,6 @@ impl Checker {
                 code::EXPRESSION,
                 message,
             );
-        }
-    }
-
-    /// Warns about a `respond` in a flow with `new`, unless a join may collect the pages.
-    pub(super) fn check_respond_to_new(&mut self, doc: &FlowDocument) {
-        let nodes = &doc.graph.nodes;
-        let responds =
-            |node: &FlowNode| Builtin::from_component(&node.component_id) == Some(Builtin::Respond);
-        if let Some(position) = nodes.iter().position(responds)
-            && nodes.iter().any(crate::compile::keeps_place)
-            && nodes.iter().all(|node| node.join != Join::All)
-        {
-            let message = "only its first message is the answer, but `new` may read several pages, which do not come again: collect them with `join: all`";
-            self.warning(&child("/graph/nodes", position), code::CONFLICT, message);
         }
     }
 

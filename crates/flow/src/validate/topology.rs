@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemill_types::flow::{FlowDocument, FlowNode, Join, On};
 
 use crate::Builtin;
-use crate::compile::keeps_place;
 use crate::graph::Digraph;
+use crate::pages::{has_pages, replaces_one_file};
 use crate::problem::{Problem, child, code};
 use crate::read::quoted;
 
@@ -254,25 +254,10 @@ fn node_pointer(position: usize, rest: &str) -> String {
     format!("/graph/nodes/{position}{rest}")
 }
 
-/// Returns whether a node sends a message for each page. Nodes with `new` have a warning of their own.
-fn has_pages(node: &FlowNode) -> bool {
-    match Builtin::from_component(&node.component_id) {
-        Some(Builtin::Http) => node.fields.contains_key("pages"),
-        Some(Builtin::Table) => node.function == "read" && !keeps_place(node),
-        _ => false,
-    }
-}
-
 /// Returns how a node loses all of its messages but one, if it does.
 fn loss_of_pages(node: &FlowNode) -> Option<&'static str> {
-    let is_true = |key| node.fields.get(key).is_some_and(|value| *value == true);
-    let path = node.fields.get("path").and_then(|path| path.as_str());
-    let has_one_path = path.is_some_and(|path| !path.contains("{%"));
-    match Builtin::from_component(&node.component_id)? {
-        Builtin::Respond => Some("only its first message is the answer"),
-        Builtin::File if node.function == "write" && is_true("overwrite") && has_one_path => {
-            Some("each message replaces the file")
-        }
-        _ => None,
+    if node.component_id == Builtin::Respond.component() {
+        return Some("only its first message is the answer");
     }
+    replaces_one_file(node).then_some("each message replaces the file")
 }

@@ -37,6 +37,8 @@ stored! {
         account: Arc<str> = 9,
         /// The environment of the flow; empty for `default`. Only its workers can run the step.
         environment: Arc<str> = 12,
+        /// Whether the step reads a further page, and a new leader must first check that the next nodes have caught up.
+        is_held: bool = 13,
     }
 }
 

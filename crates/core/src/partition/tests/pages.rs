@@ -72,3 +72,111 @@ fn equal_items_of_different_pages_have_different_idempotency_keys() {
     let keys: BTreeSet<_> = items.map(|grant| &grant.idempotency_key).collect();
     assert_eq!(keys.len(), 6);
 }
+
+/// A flow whose pages reach the node `c` through a step of a worker. `d` is on another path.
+fn flow_to(c: &str) -> String {
+    format!(
+        "name: h
+graph:
+  nodes:
+    - {{id: a, componentId: table, function: read}}
+    - {{id: b, componentId: w, function: f}}
+    - {{id: c, {c}}}
+    - {{id: d, componentId: nobody, function: f}}
+  edges: [{{source: a, target: b}}, {{source: b, target: c}}, {{source: a, target: d}}]
+"
+    )
+}
+
+const UPSERT: &str =
+    "componentId: sql, function: write, connection: db, fields: {table: t, rows: [], key: [id]}";
+
+impl Bench {
+    fn granted_nodes(&self) -> Vec<&str> {
+        self.grants.iter().map(|grant| &*grant.node).collect()
+    }
+}
+
+#[test]
+fn next_page_waits_until_the_page_before_is_written() {
+    let one_file = "componentId: file, function: write, connection: f, fields: {path: a, overwrite: true, json: 1}";
+    for c in [
+        UPSERT,
+        one_file,
+        "componentId: w, function: f, concurrency: 1",
+    ] {
+        let mut bench = Bench::with_worker(9);
+        let flow = bench.arm(&flow_to(c));
+        bench.node_worker(2, 1, 9, &[]);
+        bench.start(flow, json!(1));
+        let first = bench.take().task;
+        bench.served(first, page(&[1], "two"));
+        assert_eq!(bench.granted_nodes(), ["b"], "{c}");
+        let b = bench.take().task;
+        bench.succeed(b, &[json!(1)]);
+        // Neither a retry nor a new leader lets the page pass.
+        let write = bench.take().task;
+        bench.fail(write, false);
+        bench.fail_over();
+        bench.worker(1, 9);
+        bench.node_worker(2, 2, 9, &[]);
+        bench.advance(5_000);
+        assert_eq!(bench.granted_nodes(), ["c"], "{c}");
+        let write = bench.take().task;
+        bench.succeed(write, &[]);
+        assert_eq!(bench.granted_nodes(), ["a"], "{c}");
+        // A page that nothing holds any more survives a change of leader.
+        let second = bench.take().task;
+        bench.node_worker(2, 2, 0, &[second]);
+        bench.served(second, page(&[], "three"));
+        bench.fail_over();
+        bench.node_worker(2, 3, 9, &[]);
+        bench.advance(1);
+        assert_eq!(bench.granted_nodes(), ["a"], "{c}");
+    }
+}
+
+#[test]
+fn next_page_does_not_wait_where_order_does_not_matter() {
+    let insert = UPSERT.replace(", key: [id]", "");
+    for c in [insert, format!("{UPSERT}, join: all")] {
+        let mut bench = Bench::new();
+        let flow = bench.arm(&flow_to(&c));
+        bench.node_worker(2, 1, 9, &[]);
+        bench.start(flow, json!(1));
+        let first = bench.take().task;
+        bench.served(first, page(&[1], "two"));
+        assert_eq!(bench.granted_nodes(), ["a"], "{c}");
+    }
+}
+
+#[test]
+fn page_of_a_folder_does_not_block_the_pages_of_its_files() {
+    let mut bench = Bench::new();
+    let reads = flow_to(UPSERT).replace(
+        "componentId: w, function: f",
+        "componentId: table, function: read",
+    );
+    let lists = reads.replacen(
+        "table, function: read",
+        "file, function: list, connection: f",
+        1,
+    );
+    let flow = bench.arm(&lists);
+    bench.node_worker(2, 1, 9, &[]);
+    bench.start(flow, json!(1));
+    for (node, place) in [
+        ("a", Some("files")),
+        ("b", Some("rows")),
+        ("c", None),
+        ("b", None),
+    ] {
+        assert_eq!(bench.granted_nodes(), [node]);
+        let task = bench.take().task;
+        match place {
+            Some(place) => drop(bench.served(task, page(&[1], place))),
+            None => bench.succeed(task, &[]),
+        }
+    }
+    assert_eq!(bench.granted_nodes(), ["a"]);
+}

@@ -1,0 +1,70 @@
+//! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
+
+use serde_json::Value;
+use tidemill_types::flow::{FlowNode, Join};
+
+use crate::{Builtin, NodeIndex, PlanEdge, PlanNode, connector::functions, graph::Digraph};
+
+/// Returns whether the node is a connector with `new`.
+pub(crate) fn keeps_place(node: &FlowNode) -> bool {
+    Builtin::from_component(&node.component_id).is_some_and(Builtin::is_connector)
+        && node.fields.get("new").is_some_and(Value::is_object)
+}
+
+/// Returns whether a step of the node may be followed by another one for the next page.
+pub(crate) fn has_pages(node: &FlowNode) -> bool {
+    match Builtin::from_component(&node.component_id) {
+        Some(Builtin::Http) => node.fields.contains_key("pages"),
+        Some(component) => {
+            let mut functions = functions(component).iter();
+            keeps_place(node) || functions.any(|one| one.name == node.function && one.has_pages())
+        }
+        None => false,
+    }
+}
+
+/// Returns whether each step of the node replaces the same file.
+pub(crate) fn replaces_one_file(node: &FlowNode) -> bool {
+    let path = node.fields.get("path").and_then(Value::as_str);
+    writes_to(Builtin::File, node)
+        && node.fields.get("overwrite") == Some(&Value::Bool(true))
+        && path.is_some_and(|path| !path.contains("{%"))
+}
+
+fn writes_to(component: Builtin, node: &FlowNode) -> bool {
+    node.component_id == component.component() && node.function == "write"
+}
+
+/// Returns whether a late page could undo the work of the pages after it, or the author has asked for one step at a time.
+fn needs_order(node: &FlowNode) -> bool {
+    node.concurrency == Some(1)
+        || replaces_one_file(node)
+        || (writes_to(Builtin::Sql, node) && node.fields.contains_key("key"))
+}
+
+/// Sets [`PlanNode::page_waits_for`] of each node with pages. `written` has the same nodes as `nodes`.
+pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
+    // A join collects all pages, and a wait would hold each of them for days.
+    let keeps_order = |edge: &&PlanEdge| {
+        let target = &nodes[edge.target.index()];
+        target.join != Join::All && !target.waits()
+    };
+    let edges = edges.iter().filter(keeps_order);
+    let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));
+    let all = 0..nodes.len();
+    let forward = Digraph::new(all.len(), edges.clone());
+    let backward = Digraph::new(all.len(), edges.map(|(source, target)| (target, source)));
+    let leads_to_order = backward.reachable(all.clone().filter(|at| needs_order(&written[*at])));
+    let cycles = forward.cyclic_components();
+    for at in all.clone().filter(|at| has_pages(&written[*at])) {
+        let reached = forward.reachable([at]);
+        // In a loop, the next page could wait for a page that waits for it.
+        let is_later = |other: usize| {
+            other != at && reached[other] && (cycles[at].is_none() || cycles[other] != cycles[at])
+        };
+        let ordered = all
+            .clone()
+            .filter(|at| is_later(*at) && leads_to_order[*at]);
+        nodes[at].page_waits_for = ordered.map(|at| NodeIndex(at as u32)).collect();
+    }
+}
