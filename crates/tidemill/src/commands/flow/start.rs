@@ -88,9 +88,8 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
         "version {version} of {name} is the newest one, but differs from the draft, so nothing was started"
     );
     Err(Failure::failed("DRAFT_DIFFERS", message).hint(format!(
-        "Check it with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
-         `tidemill flow start {id} --flow-version {version}`. To run the draft, publish it, and start the printed version \
-         with --flow-version."
+        "Check it {}. To run the draft, publish it, and start the printed version with --flow-version.",
+        check_and_start(&id, version)
     )))
 }
 
@@ -107,9 +106,8 @@ fn check_resumed(flow: &Flow, id: &str, newest: u32) -> Result<(), Failure> {
         flow.name
     );
     Err(Failure::failed("NEWER_VERSION", message).hint(format!(
-        "Resume with `tidemill flow start {id} --flow-version {last}`. Or check the newest version with \
-         `tidemill flow get {id} --document --flow-version {newest}`, and start it with \
-         `tidemill flow start {id} --flow-version {newest}`."
+        "Resume with `tidemill flow start {id} --flow-version {last}`. Or check the newest version {}.",
+        check_and_start(id, newest)
     )))
 }
 
@@ -125,10 +123,16 @@ fn check_author(flow: &Flow, id: &str, newest: &FlowVersion) -> Result<(), Failu
          so nothing was started",
         flow.name
     );
-    Err(Failure::failed("LIMITED_AUTHOR", message).hint(format!(
-        "Check it with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
-         `tidemill flow start {id} --flow-version {version}`."
-    )))
+    let hint = format!("Check it {}.", check_and_start(id, version));
+    Err(Failure::failed("LIMITED_AUTHOR", message).hint(hint))
+}
+
+/// Returns the end of a hint that begins with "Check it".
+fn check_and_start(id: &str, version: u32) -> String {
+    format!(
+        "with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
+         `tidemill flow start {id} --flow-version {version}`"
+    )
 }
 
 /// Returns the id of a flow in its environment. Before its first start there, that is the id in `default` with the environment.
