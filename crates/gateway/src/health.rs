@@ -475,6 +475,9 @@ fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {
         // The reasons for old copies have their own advice. A replacement could destroy the only copy of the newest work.
         if why.contains("Start from copies of disks") || why.contains("`tidemill cluster ") {
             problem.remedy.clear();
+        } else if why.contains("Permission denied") {
+            problem.remedy =
+                "give the files to the node's user with `chown -R`, and restart the node".into();
         }
         found.problems.push(problem);
     }
