@@ -219,7 +219,7 @@ impl NodeStore {
         self.stop.why()
     }
 
-    /// Returns the free space on the data directory's file system. Costs three system calls. While space is scarce, it
+    /// Returns the free space on the data directory's file system. Costs five system calls. While space is scarce, it
     /// also asks each database how much it still has to flush.
     ///
     /// Call this at intervals. It stops the store if the data directory was deleted, unmounted or replaced. Otherwise the node
