@@ -9,6 +9,7 @@ mod assistants;
 mod backlog;
 mod backup;
 mod backup_keys;
+mod backup_rescue;
 mod broken_line;
 mod clocks;
 mod clones;

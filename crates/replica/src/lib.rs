@@ -53,6 +53,7 @@ mod reach;
 mod replica;
 mod replica_id;
 mod reports;
+mod rescue;
 mod restored;
 mod room;
 mod seats;
@@ -87,6 +88,7 @@ pub use network::{
 };
 pub use others::Others;
 pub use replica::Replica;
+pub use rescue::{RescuedState, apply_rest_of_log, last_entry};
 pub use restored::{CANCEL_RUNNING_FILE, read_restore_file, remember_former_members};
 pub use slot::Slot;
 pub use space::SPACE_POLL;

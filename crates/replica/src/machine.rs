@@ -72,7 +72,7 @@ pub(crate) fn replica_key(group: PartitionId, row: u8) -> Key {
     key.freeze()
 }
 
-fn fence_key(group: PartitionId) -> Key {
+pub(crate) fn fence_key(group: PartitionId) -> Key {
     key::start(group, Table::Fence).freeze()
 }
 

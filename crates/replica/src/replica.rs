@@ -290,6 +290,12 @@ impl Replica {
         partitions > 0 && opened > partitions
     }
 
+    /// Returns true if this node was restored from a backup, to replace the old cluster.
+    #[must_use]
+    pub fn was_restored(&self) -> bool {
+        self.directory.former().restored_at.is_some()
+    }
+
     /// Returns what this node has found out about the others. It asks them every few seconds.
     #[must_use]
     pub fn others(&self) -> Others {

@@ -5,9 +5,11 @@
 
 mod drill;
 mod quiet;
+mod rescue;
 mod restore;
 
 pub use self::{
     drill::Drill,
+    rescue::{Rescue, RescuedPartition},
     restore::{Needs, Restoration},
 };

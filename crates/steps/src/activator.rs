@@ -50,11 +50,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SERVED_WAIT: Duration = Duration::from_secs(3);
 const SERVED_PAUSE: Duration = Duration::from_millis(200);
 
-/// Starts the task that arms and disarms flows while this node leads the catalog. After a start from copies of disks, it
-/// also repairs the partitions that this node leads.
+/// Starts the task that arms and disarms flows while this node leads the catalog. After a start from copies of disks, or from a
+/// backup that may be a rescued one, it also repairs the partitions that this node leads.
 pub fn spawn(node: Arc<Node>) {
     let stop = node.shutdown.clone();
-    if node.config.accept_old_copies.is_some() {
+    if node.config.accept_old_copies.is_some() || node.replica.was_restored() {
         let repair = repair::run(Arc::clone(&node));
         tokio::spawn(stop.clone().run_until_cancelled_owned(repair));
     }

@@ -307,6 +307,7 @@ mod tests {
             "tidemill backup list s3://bucket/folder",
             "tidemill backup verify /mnt/backups 2027-01-01T030000.000000Z",
             "tidemill backup restore /mnt/backups --config node.toml --data-dir d",
+            "tidemill backup rescue /mnt/backups --from a --from b",
             "tidemill backup drill /mnt/backups --dir /var/tmp",
             "tidemill cert create --config node.toml --out certs",
             "tidemill cert node 4 --host 10.0.0.4 --host b",

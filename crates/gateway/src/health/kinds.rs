@@ -39,7 +39,7 @@ kinds! {
     PartitionStopped "partition_stopped" true true "replace the node (docs/operations.md, \"A damaged store\")";
     NoLeader "no_leader" true true "start them, or repair the network; if they run, a machine may be overloaded";
     MajorityLost "majority_lost" true true
-        "start them with their data; if it is gone, no node can be removed or added: restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
+        "start them with their data; if it is gone, no node can be removed or added: run `tidemill backup rescue` on the nodes that are left, and restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
     PartitionDown "partition_down" true false
         "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
     TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica, unless that node gives other advice";

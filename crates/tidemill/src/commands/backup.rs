@@ -17,6 +17,7 @@ mod create;
 mod drill;
 mod list;
 mod prune;
+mod rescue;
 mod restore;
 mod verify;
 
@@ -31,6 +32,7 @@ pub enum Backup {
     List(list::List),
     Verify(verify::Verify),
     Restore(restore::Restore),
+    Rescue(rescue::Rescue),
     Drill(drill::Drill),
     Prune(prune::Prune),
 }
@@ -42,6 +44,7 @@ impl Backup {
             Self::List(command) => command.run(context).await,
             Self::Verify(command) => command.run(context).await,
             Self::Restore(command) => command.run(context).await,
+            Self::Rescue(command) => command.run(context).await,
             Self::Drill(command) => command.run(context).await,
             Self::Prune(command) => command.run(context).await,
         }

@@ -1,0 +1,63 @@
+//! Makes a backup from the data directories that are left after the loss of a majority, like an operator does.
+
+use anyhow::{Result, ensure};
+use tidemill_tests::{Cluster, Load, until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_nodes_give_a_backup_with_everything_that_was_acknowledged() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("backups").display().to_string();
+    let mut old = Cluster::start(3).await?;
+    let cli = old.cli();
+    let [one, two] = [1, 2].map(|id| old.node(id).data_dir.display().to_string());
+    let rescue = ["backup", "rescue", &place, "--from", &one, "--from", &two];
+    let refused = cli.run(&rescue).await?;
+    ensure!(refused.success().is_err(), "the nodes still run");
+
+    // Node 1 falls behind, and node 2 then has all that is acknowledged, mostly in its log.
+    let load = Load::start(&old, 4).await?;
+    load.goes_on().await?;
+    old.node_mut(1).kill()?;
+    load.acknowledged_since(std::time::Instant::now()).await?;
+    load.goes_on().await?;
+    for id in [2, 3] {
+        old.node_mut(id).kill()?;
+    }
+    let acknowledged = load.started();
+    let rescued = cli.json(&rescue).await?;
+    ensure!(rescued["partitions"][1]["node_id"] == 2, "{rescued}");
+    cli.run(&["backup", "drill", &place]).await?.success()?;
+
+    let mut new = Cluster::builder(1).partitions(2).prepare()?;
+    let config = new.node(1).config.display().to_string();
+    let restore = ["backup", "restore", &place, "--config", &config];
+    let restore = [&restore[..], &["--old-cluster-ended"]].concat();
+    new.cli().run(&restore).await?.success()?;
+    new.restart(1).await?;
+    new.node(1).logs("compared with the catalog").await?;
+    // The load repeats the request ids of the first one, and checks that each execution ends once.
+    let repeating = Load::start(&new, 4).await?;
+    let again = until("all old starts are repeated", async || {
+        let started = repeating.started();
+        let mut requests = acknowledged.keys();
+        requests
+            .all(|id| started.contains_key(id))
+            .then_some(started)
+    })
+    .await?;
+    for (request, execution) in &acknowledged {
+        ensure!(again[request] == *execution, "{request} was lost");
+    }
+    repeating.finish(&new).await?;
+    drop(new);
+
+    // The old nodes can still go on, if the others return after all.
+    for id in [1, 2, 3] {
+        old.node_mut(id).launch()?;
+    }
+    for id in [1, 2, 3] {
+        old.node_mut(id).await_ready().await?;
+    }
+    load.finish(&old).await?;
+    Ok(())
+}
