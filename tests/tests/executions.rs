@@ -163,6 +163,29 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_of_many_executions_leaves_out_steps_whose_edge_has_failed() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    let flow = "name: edge
+graph:
+  nodes: [{id: a, componentId: log, function: write}, {id: b, componentId: log, function: write}]
+  edges: [{source: a, target: b, config: {condition: \"$error('no')\"}}]
+";
+    client.apply_and_start(flow).await?;
+    run(&client, "edge", 1).await?;
+    let (cli, code) = (cluster.cli(), "CONDITION_FAILED");
+    let all = ["execution", "redrive", "--failed", "--since", "1h"];
+    let total = cli.json(&all).await?;
+    ensure!(
+        total["redriven"] == 0 && total["work_done"][code] == 1,
+        "{total}"
+    );
+    let total = cli.json(&[&all[..], &["--error", code]].concat()).await?;
+    ensure!(total["redriven"] == 1, "{total}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_with_the_request_id_of_a_copy_replaces_the_old_execution() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;

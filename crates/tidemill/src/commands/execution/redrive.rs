@@ -64,7 +64,7 @@ pub struct Redrive {
     #[arg(long, requires = "skip")]
     later_pages: bool,
     /// Redrive all failed executions that match the other options. Needs --since or --error. Leaves out steps
-    /// whose outcome is unknown, unless --error names their code.
+    /// whose outcome is unknown or whose edge has failed, unless --error names their code.
     #[arg(long, requires = "limits")]
     failed: bool,
     /// Only steps that died of this error, such as HTTP_STATUS. Does not need --failed.

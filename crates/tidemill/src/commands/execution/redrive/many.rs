@@ -1,6 +1,7 @@
 //! Redrives many failed executions: all of their dead steps, or only those that died of one error or at one flow node.
 //!
-//! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error.
+//! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error. So does a step
+//! that has done its work, and whose messages could not continue.
 //! Trials are left out, because their drafts and test data may act on real systems. So are called executions whose
 //! callers no longer want their work.
 
@@ -34,6 +35,21 @@ use crate::{
 const PARALLEL: usize = 16;
 /// Number of executions that are searched at once.
 const PAGE: u32 = 200;
+
+/// The codes of steps that have failed after their work. Workers and code would do it again.
+const AFTER_WORK: [&str; 6] = [
+    "CONDITION_FAILED",
+    "ROUTING_LIMIT",
+    "FAN_OUT_LIMIT",
+    "EXECUTION_STEPS_LIMIT",
+    "BACKLOG_LIMIT",
+    "INVALID_COMPLETION",
+];
+
+/// Returns whether a step with this error runs again only if the command names it.
+fn may_have_acted(code: &str) -> bool {
+    is_outcome_unknown(code) || AFTER_WORK.contains(&code)
+}
 
 /// Chooses what is redriven. `None` means any.
 pub(super) struct Choice {
@@ -165,7 +181,7 @@ async fn redrive_each(
 enum Redriven {
     Steps {
         redriven: u32,
-        /// The error codes of the steps that stay dead because their outcome is unknown.
+        /// The error codes of the steps that stay dead because they may have taken effect.
         unknown: Vec<String>,
     },
     /// Somebody else has redriven or deleted it after the search.
@@ -188,7 +204,7 @@ async fn redrive_one(
     let is_trial = execution.trigger() == ExecutionTrigger::Trial;
     let id = execution.id.clone();
     let (mut steps, mut unknown) = (Vec::new(), Vec::new());
-    let may_be_unknown = execution.steps_dead > 1 || is_outcome_unknown(&execution.error_code);
+    let may_be_unknown = execution.steps_dead > 1 || may_have_acted(&execution.error_code);
     if choice.error.is_some() || choice.node.is_some() || may_be_unknown || is_trial {
         let chosen = match chosen_steps(client, choice, &id).await {
             Ok(steps) => steps,
@@ -198,7 +214,7 @@ async fn redrive_one(
             return Ok(Redriven::Trial);
         }
         for (number, code) in chosen {
-            match choice.error.is_none() && is_outcome_unknown(&code) {
+            match choice.error.is_none() && may_have_acted(&code) {
                 true => unknown.push(code),
                 false => steps.push(number),
             }
@@ -246,7 +262,7 @@ async fn redrive_one(
 fn too_many_steps(id: &str, steps: &[u32], unknown: &[String]) -> Option<Redriven> {
     (steps.len() > REDRIVE_STEPS_MAX).then(|| {
         let message = format!(
-            "more than {REDRIVE_STEPS_MAX} dead steps match, and others do not, such as {} with an unknown outcome: \
+            "more than {REDRIVE_STEPS_MAX} dead steps match, and others do not, such as {} that may have taken effect: \
              name them in groups with `tidemill execution redrive {id} --step N`",
             unknown.len()
         );
@@ -319,7 +335,7 @@ struct Total {
     trials: u64,
     /// Number of called executions that were left out because of a caller.
     unwanted: BTreeMap<Unwanted, u64>,
-    /// Number of steps that stay dead because their outcome is unknown, by error code.
+    /// Number of steps that stay dead because they may have taken effect, by error code.
     unknown: BTreeMap<String, u64>,
     /// Number of executions that the server has refused.
     refused: u64,
@@ -379,10 +395,20 @@ impl Total {
             ));
         }
         for (code, count) in &self.unknown {
-            value["outcome_unknown"][code] = json!(count);
+            let (key, advice) = match is_outcome_unknown(code) {
+                true => (
+                    "outcome_unknown",
+                    "may have taken effect. Ask the other system first, then",
+                ),
+                false => (
+                    "work_done",
+                    "failed after the work was done. If that work may be repeated,",
+                ),
+            };
+            value[key][code] = json!(count);
             let (steps, code) = (counted(*count, "step"), printable(&shell_word(code)));
             context.output.note(format!(
-                "Left out {steps} that may have taken effect. Ask the other system first, then add --error {code}."
+                "Left out {steps} that {advice} add --error {code}."
             ));
         }
         let (executions, steps) = (
