@@ -24,7 +24,7 @@ pub(crate) enum Decompressed {
     Whole(Bytes),
     /// The body is not compressed, or not in the way that its headers say.
     Unchanged(Bytes),
-    /// The body begins as gzip, but it is cut or damaged.
+    /// The body begins as a compressed one, but it is cut or damaged.
     Broken,
     /// The decompressed body exceeds the limit.
     TooLarge,
@@ -57,11 +57,7 @@ pub(crate) async fn decompressed(
             Decompressed::Whole(bytes.into())
         }
         // A range of a compressed file is incomplete on purpose.
-        Err(_)
-            if matches!(coding, Coding::Gzip)
-                && body.starts_with(GZIP_MAGIC)
-                && !headers.contains_key(CONTENT_RANGE) =>
-        {
+        Err(error) if coding.has_begun(&body, &error) && !headers.contains_key(CONTENT_RANGE) => {
             Decompressed::Broken
         }
         Err(_) => Decompressed::Unchanged(body),
@@ -89,6 +85,17 @@ impl Coding {
             Some(if is_zlib { Self::Zlib } else { Self::Deflate })
         } else {
             None
+        }
+    }
+
+    /// Returns whether a body that cannot be decompressed was meant to be compressed.
+    fn has_begun(self, body: &[u8], error: &io::Error) -> bool {
+        // The header of zlib has only two bytes, and a text can begin with them.
+        let is_binary = || str::from_utf8(body).is_err();
+        match self {
+            Self::Gzip => body.starts_with(GZIP_MAGIC),
+            Self::Zlib => is_binary(),
+            Self::Deflate => error.kind() == io::ErrorKind::UnexpectedEof && is_binary(),
         }
     }
 

@@ -172,6 +172,28 @@ async fn answer_that_is_not_compressed_as_its_headers_say_stays_unchanged() {
 }
 
 #[tokio::test]
+async fn answer_with_cut_deflate_is_incomplete() {
+    use std::io::Read as _;
+
+    use flate2::{Compression, read};
+
+    let text: String = (0..1_000).map(|row| format!("{row},name\n")).collect();
+    let (text, level) = (text.as_bytes(), Compression::default());
+    let (mut zlib, mut raw) = (Vec::new(), Vec::new());
+    let compressed = read::ZlibEncoder::new(text, level).read_to_end(&mut zlib);
+    compressed.expect("compressed");
+    let compressed = read::DeflateEncoder::new(text, level).read_to_end(&mut raw);
+    compressed.expect("compressed");
+    for mut body in [zlib, raw] {
+        body.truncate(body.len() / 2);
+        let server = Server::start([answer(200, &["content-encoding: deflate"], body)]).await;
+        let mut request = get(&server.url("/"));
+        request.answer_bytes_max = 2 * text.len();
+        assert_eq!(summary(&send(&request).await), ("retry", "HTTP_NO_ANSWER"));
+    }
+}
+
+#[tokio::test]
 async fn status_is_enough_when_nobody_needs_the_answer() {
     let half = b"HTTP/1.1 201 Created\r\ncontent-length: 100\r\n\r\n{\"id\":";
     for then in [
