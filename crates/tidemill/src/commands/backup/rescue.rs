@@ -8,6 +8,7 @@ use data_encoding::HEXLOWER;
 use serde_json::json;
 use tidemill_backup::{Backup, FileCopy, PartitionCopy, Upload};
 use tidemill_server::backup::{Rescue as StoppedNodes, RescuedPartition};
+use tidemill_types::text::shell_word;
 use tokio::{fs::File, io::AsyncReadExt as _};
 
 use super::{Location, size};
@@ -64,7 +65,8 @@ impl Rescue {
         notes.push(format!(
             "Work that had not reached these nodes is missing. If they were cut off or behind, that is more than the last \
              moment. Continue with:\n  tidemill backup restore {} {} --config FILE",
-            self.location.location, backup.name
+            shell_word(&self.location.location),
+ shell_word(&backup.name)
         ));
         let mut text = format!("{}: {}", backup.name, size(backup.bytes()));
         let mut sources = Vec::new();
