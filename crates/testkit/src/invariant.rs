@@ -13,6 +13,7 @@ pub mod completions;
 pub mod counters;
 pub mod ends;
 pub mod fold;
+pub mod joins;
 pub mod journal;
 pub mod leases;
 pub mod liveness;
@@ -114,6 +115,8 @@ pub struct Checks {
     /// I24: a step is answered or times out.
     pub questions: questions::Questions,
     pub checkpoints: checkpoints::Checkpoints,
+    /// I26: a join runs once, with all messages.
+    pub joins: joins::Joins,
     last: Vec<JournalRecord>,
 }
 
@@ -189,6 +192,7 @@ impl Checks {
             counters::of_execution(execution, rows)?;
             self.answers.of_execution(execution, rows)?;
             self.checkpoints.of_execution(execution, rows)?;
+            self.joins.of_execution(execution, rows)?;
             self.reads.on_change(execution, rows)?;
             self.check_calls_and_turn(execution, rows)?;
         }

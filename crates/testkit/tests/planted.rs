@@ -94,6 +94,11 @@ fn leader_that_trusts_its_wall_clock_is_found() {
 }
 
 #[test]
+fn join_that_ignores_a_dead_step_is_found() {
+    check(Planted::JoinWithoutDead, &["I26"]);
+}
+
+#[test]
 fn freed_lease_of_a_running_task_is_found() {
     check(Planted::HeldLeaseFreed, &["I12"]);
 }

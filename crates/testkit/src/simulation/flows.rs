@@ -215,7 +215,12 @@ fn component(random: &mut Random, wait_ms_max: u64) -> Map<String, Value> {
         }
         34..=43 => {
             let wait = random.chance(700);
-            let mut node = of("http", "request", json!({ "path": "/", "wait": wait }));
+            let mut fields = json!({ "path": "/", "wait": wait });
+            if wait {
+                // The pages then wait for later nodes with `concurrency: 1`.
+                fields["pages"] = json!({ "next": "{% $response.body.next %}" });
+            }
+            let mut node = of("http", "request", fields);
             // Ids from the Open Integration Hub. Flows can be published without these connections.
             let connection = if random.chance(500) { "a" } else { "b" };
             node.insert("credentials_id".into(), connection.repeat(24).into());

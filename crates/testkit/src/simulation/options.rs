@@ -69,6 +69,8 @@ pub enum Planted {
     LateCheckpointAccepted,
     /// Workers are not told that earlier attempts have stored checkpoints.
     CheckpointsHidden,
+    /// A join does not wait for dead steps.
+    JoinWithoutDead,
     /// A batch has no limits on bytes, rows or fuel.
     BatchWithoutLimits,
     /// After the log rejected a batch because of its size, the next epoch creates the same batch again.
@@ -77,7 +79,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::SkipFence,
         Self::LeaseNotFenced,
         Self::JournalRecordTwice,
@@ -106,6 +108,7 @@ impl Planted {
         Self::LateAnswerAccepted,
         Self::LateCheckpointAccepted,
         Self::CheckpointsHidden,
+        Self::JoinWithoutDead,
         Self::BatchWithoutLimits,
         Self::BatchMadeAgain,
     ];

@@ -206,10 +206,13 @@ impl<D: Simulated> Group<D> {
             Some(early) => Ok(*early),
             None => Actor::recover(&env.options, self.partition, time, &replica.rows),
         };
-        let decider = match recovered {
+        let mut decider = match recovered {
             Ok(decider) => decider,
             Err(failure) => return self.core_failed(env, node, epoch, &failure),
         };
+        if env.planted(Planted::JoinWithoutDead) {
+            decider.set_level(tidemill_types::level::Feature::WholeJoins.level() - 1);
+        }
         env.note("lead", &[self.number as u64, node as u64, epoch.index]);
         self.actors[node].state = State::Leading(Box::new(Run {
             epoch,
