@@ -1,7 +1,7 @@
 //! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
 
 use serde_json::Value;
-use tidemill_types::flow::{FlowNode, Join};
+use tidemill_types::flow::FlowNode;
 
 use crate::{Builtin, NodeIndex, PlanEdge, PlanNode, connector::functions, graph::Digraph};
 
@@ -37,17 +37,30 @@ fn writes_to(component: Builtin, node: &FlowNode) -> bool {
 
 /// Returns whether a late page could undo the work of the pages after it, or the author has asked for one step at a time.
 fn needs_order(node: &FlowNode) -> bool {
-    node.concurrency == Some(1)
+    // The called flow may do any of these things.
+    let gets_whole_page =
+        node.component_id == Builtin::Subflow.component() && !node.fields.contains_key("each");
+    gets_whole_page
+        || node.concurrency == Some(1)
         || replaces_one_file(node)
         || (writes_to(Builtin::Sql, node) && node.fields.contains_key("key"))
 }
 
+/// Returns whether a built-in node makes a message of each item.
+fn has_items(node: &FlowNode) -> bool {
+    let of_pages = node
+        .fields
+        .get("pages")
+        .and_then(|pages| pages.get("items"));
+    Builtin::from_component(&node.component_id).is_some()
+        && (of_pages.is_some() || node.fields.get("items") == Some(&Value::Bool(true)))
+}
+
 /// Sets [`PlanNode::page_waits_for`] of each node with pages. `written` has the same nodes as `nodes`.
 pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
-    // A join collects all pages, and a wait would hold each of them for days.
+    // Items run side by side anyway, and a wait would hold each page for days.
     let keeps_order = |edge: &&PlanEdge| {
-        let target = &nodes[edge.target.index()];
-        target.join != Join::All && !target.waits()
+        !has_items(&written[edge.source.index()]) && !nodes[edge.target.index()].waits()
     };
     let edges = edges.iter().filter(keeps_order);
     let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));

@@ -169,8 +169,7 @@ impl Partition {
         }
         let (execution, step) = self.executions.step(id);
         if !execution.node(step.node).runs_on_leader() && !step.has_asked {
-            // The previous leader has held this step.
-            self.hold_page(id);
+            self.hold_or_stop_page(id);
             return Ok(());
         }
         if may_wait && self.postpone_fan_out(id) {

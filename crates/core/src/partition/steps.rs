@@ -73,7 +73,11 @@ impl Partition {
 
     /// Adds a pending step to the queue for workers, or to the queue of steps that run on the leader.
     pub(super) fn enqueue(&mut self, id: StepId) {
-        let row = self.queue_row(id);
+        self.enqueue_as(id, self.queue_row(id));
+    }
+
+    /// Like [`Self::enqueue`], with a changed row.
+    pub(super) fn enqueue_as(&mut self, id: StepId, row: QueueRow) {
         self.writes.put_fresh(queue_key(id), row.to_bytes());
         if is_for_leader(&row) {
             self.builtins.push(tier(&row), row.flow, id);

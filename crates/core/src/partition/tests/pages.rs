@@ -139,9 +139,11 @@ fn next_page_waits_until_the_page_before_is_written() {
 #[test]
 fn next_page_does_not_wait_where_order_does_not_matter() {
     let insert = UPSERT.replace(", key: [id]", "");
-    for c in [insert, format!("{UPSERT}, join: all")] {
+    let items = flow_to(UPSERT).replace("function: read", "function: read, fields: {items: true}");
+    let each = flow_to("componentId: subflow, function: run, fields: {flow: x, each: [1]}");
+    for c in [flow_to(&insert), items, each] {
         let mut bench = Bench::new();
-        let flow = bench.arm(&flow_to(&c));
+        let flow = bench.arm(&c);
         bench.node_worker(2, 1, 9, &[]);
         bench.start(flow, json!(1));
         let first = bench.take().task;
@@ -179,4 +181,48 @@ fn page_of_a_folder_does_not_block_the_pages_of_its_files() {
         }
     }
     assert_eq!(bench.granted_nodes(), ["a"]);
+}
+
+#[test]
+fn pages_keep_their_order_on_the_way_to_a_join_or_a_sub_flow() {
+    let call = "componentId: subflow, function: run, fields: {flow: x}";
+    for c in [&format!("{UPSERT}, join: all"), call] {
+        let mut bench = Bench::with_worker(9);
+        let flow = bench.arm(&flow_to(c));
+        bench.node_worker(2, 1, 9, &[]);
+        bench.start(flow, json!(1));
+        let first = bench.take().task;
+        bench.served(first, page(&[1], "two"));
+        assert_eq!(bench.granted_nodes(), ["b"], "{c}");
+        let b = bench.take().task;
+        bench.succeed(b, &[]);
+        assert_eq!(bench.granted_nodes(), ["a"], "{c}");
+    }
+}
+
+#[test]
+fn dead_page_stops_the_later_ones_until_it_is_redriven() {
+    let mut bench = Bench::with_worker(9);
+    // An error edge must not take the stop for the end of the list.
+    let flow = bench.arm(&flow_to(UPSERT).replace("target: d}", "target: d, on: error}"));
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let first = bench.take().task;
+    bench.served(first, page(&[1], "two"));
+    for request_id in ["first", "second"] {
+        assert_eq!(bench.granted_nodes(), ["b"]);
+        let b = bench.take().task;
+        bench.fail(b, true);
+        assert!(bench.grants.is_empty());
+        let row = bench.execution(id);
+        assert_eq!((row.state, row.dead), (ExecutionState::Failed, 2));
+        assert_eq!(row.failed_node, "b");
+        bench.redrive(id, request_id);
+    }
+    for (node, result) in [("b", &[json!(1)][..]), ("c", &[]), ("a", &[])] {
+        assert_eq!(bench.granted_nodes(), [node]);
+        let task = bench.take().task;
+        bench.succeed(task, result);
+    }
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
 }
