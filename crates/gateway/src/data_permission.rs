@@ -45,6 +45,7 @@ pub fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]) {
             absent_agent: _,
             paused_connection: _,
             waits_for_backlog: _,
+            waits_for_earlier_pages: _,
             calls: _,
             input,
             output,

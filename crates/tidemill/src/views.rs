@@ -282,6 +282,9 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     if step.waits_for_backlog {
         value["waits_for_backlog"] = true.into();
     }
+    if step.waits_for_earlier_pages {
+        value["waits_for_earlier_pages"] = true.into();
+    }
     if !step.paused_connection.is_empty() {
         value["paused_connection"] = step.paused_connection.as_str().into();
     }
@@ -360,10 +363,13 @@ pub fn absence(seen_at: Option<&Timestamp>) -> String {
     }
 }
 
-/// Returns for which backlog, pause, absent agent or answer the step waits, or else its calls, its error or its progress.
+/// Returns for which backlog, page, pause, absent agent or answer the step waits, or else its calls, its error or its progress.
 pub fn step_remark(step: &Step) -> String {
     if step.waits_for_backlog {
         return "waits for other pending steps: see `tidemill worker list`".to_owned();
+    }
+    if step.waits_for_earlier_pages {
+        return "waits until the next nodes have caught up with the earlier pages".to_owned();
     }
     if !step.paused_connection.is_empty() {
         return format!(

@@ -124,6 +124,8 @@ impl Partition {
             if dead_page_at(&self.executions[id], row.node).is_some() {
                 self.builtins.push(tier(&row), row.flow, step);
             } else {
+                // Lists of steps show the mark, and the next leader need not hold the step.
+                self.writes.put(queue_key(step), row.to_bytes());
                 self.work.enqueue(step, row, self.writes.now());
             }
         }

@@ -184,6 +184,7 @@ pub async fn note_delays(
                 .as_ref()
                 .and_then(|row| Builtin::from_component(&row.component));
             step.waits_for_backlog = builtin == Some(Builtin::Transform);
+            step.waits_for_earlier_pages = queue.as_ref().is_some_and(|row| row.is_held);
             if let Some(queue) = &queue
                 && step.state() == StepState::Pending
                 && routes.is_paused(tenant, &queue.connection, (node.clock)())

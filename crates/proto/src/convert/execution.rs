@@ -196,6 +196,7 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
         absent_agent: None,
         paused_connection: String::new(),
         waits_for_backlog: false,
+        waits_for_earlier_pages: false,
         calls: row.calls.map(|calls| v1::StepCalls {
             total: calls.total,
             succeeded: calls.succeeded,

@@ -37,7 +37,7 @@ stored! {
         account: Arc<str> = 9,
         /// The environment of the flow; empty for `default`. Only its workers can run the step.
         environment: Arc<str> = 12,
-        /// Whether the step reads a further page, and a new leader must first check that the next nodes have caught up.
+        /// Whether the step reads a further page, and waits until the next nodes have caught up. A new leader holds it too.
         is_held: bool = 13,
     }
 }
