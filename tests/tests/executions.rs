@@ -182,6 +182,14 @@ graph:
     );
     let total = cli.json(&[&all[..], &["--error", code]].concat()).await?;
     ensure!(total["redriven"] == 1, "{total}");
+    // The redrive of a caller would repeat the step too.
+    let caller = "{name: caller, graph: {nodes: [{id: a, componentId: subflow, function: run, fields: {flow: edge}}]}}";
+    client.apply_and_start(caller).await?;
+    run(&client, "caller", 1).await?;
+    let total = cli
+        .json(&[&all[..], &["--flow", "caller"]].concat())
+        .await?;
+    ensure!(total["redriven"] == 0, "{total}");
     Ok(())
 }
 

@@ -154,7 +154,7 @@ impl Alerts {
 
 /// Returns the node and the code of a dead step that may have taken effect. The command in a notice would repeat it.
 fn unknown_outcome(execution: &Execution) -> Option<(&str, &str)> {
-    let (_, step) = execution.step_with_unknown_outcome()?;
+    let (_, step) = execution.step_that_may_have_acted()?;
     Some((&*execution.node(step.node).id, &*step.error.as_ref()?.code))
 }
 

@@ -19,7 +19,7 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    ExecutionId, Scope, StepId, error::is_outcome_unknown, limits::EXECUTION_DETAILS_BYTES_MAX,
+    ExecutionId, Scope, StepId, error::may_have_acted, limits::EXECUTION_DETAILS_BYTES_MAX,
 };
 
 use super::{
@@ -165,10 +165,10 @@ impl Execution {
     }
 
     /// Returns the first dead step that may have taken effect. A redrive would repeat it.
-    pub fn step_with_unknown_outcome(&self) -> Option<(&u32, &StepRow)> {
+    pub fn step_that_may_have_acted(&self) -> Option<(&u32, &StepRow)> {
         self.dead_steps().find(|(_, step)| {
             let error = step.error.as_ref();
-            error.is_some_and(|error| is_outcome_unknown(&error.code))
+            error.is_some_and(|error| may_have_acted(&error.code))
         })
     }
 

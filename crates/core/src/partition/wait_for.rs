@@ -9,7 +9,12 @@ use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{ErrorRow, StepRow, StepState, Timer, TimerKind},
 };
-use tidemill_types::{StepId, flow::FlowDuration, limits::ERROR_MESSAGE_BYTES_MAX};
+use tidemill_types::{
+    StepId,
+    error::{ANSWER_USED, may_have_acted},
+    flow::FlowDuration,
+    limits::ERROR_MESSAGE_BYTES_MAX,
+};
 
 use super::{Partition, SYSTEM, cut, failure::bounded, steps::error};
 use crate::{
@@ -159,6 +164,10 @@ impl Partition {
         let step = self.executions.step(id).1;
         // After a redrive with other data, the row keeps the old answer until the step has asked again.
         if step.answer.is_some() && step.has_asked {
+            if !may_have_acted(&error.code) {
+                let code = std::mem::replace(&mut error.code, ANSWER_USED.into());
+                error.message = format!("{code}: {}", error.message);
+            }
             error.message = cut(error.message, ERROR_MESSAGE_BYTES_MAX - WARNING.len());
             error.message.push_str(WARNING);
         }

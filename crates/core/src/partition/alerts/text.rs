@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidemill_rows::table::{AlertRow, CauseRow};
 use tidemill_types::{
-    FlowId, Timestamp, error::is_outcome_unknown, limits::MAIL_HEADER_BYTES_MAX, text::truncated,
+    FlowId, Timestamp, error::may_have_acted, limits::MAIL_HEADER_BYTES_MAX, text::truncated,
 };
 
 use super::{
@@ -54,7 +54,7 @@ pub(super) fn message(
     if let Some(id) = &execution {
         lines.push(format!("Failed executions since {since}: {count}"));
         lines.push(format!("The first one: {}", link.as_ref().unwrap_or(id)));
-        if is_outcome_unknown(code) {
+        if may_have_acted(code) {
             lines.push(
                 "The step may have taken effect. Ask the other system before you run it again."
                     .to_owned(),
@@ -75,8 +75,8 @@ pub(super) fn message(
         let started = Timestamp::from_millis(id.created_ms());
         // With `TIDEMILL_ENVIRONMENT`, a name could mean the flow of another environment.
         let options = format!("--flow {flow_id} --since {started}");
-        // `redrive --failed` leaves out steps whose outcome is unknown.
-        lines.push(if redrive.is_some() && !is_outcome_unknown(code) {
+        // `redrive --failed` leaves out steps that may have taken effect.
+        lines.push(if redrive.is_some() && !may_have_acted(code) {
             format!("To run all failed executions of the flow since then again: tidemill execution redrive --failed {options}")
         } else {
             format!("To list the executions that are left: tidemill execution list {options} --state failed --state timed-out --state cancelled")

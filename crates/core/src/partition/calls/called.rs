@@ -15,7 +15,9 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    ExecutionId, FlowId, Scope, error::is_outcome_unknown, level::Feature,
+    ExecutionId, FlowId, Scope,
+    error::{is_outcome_unknown, may_have_acted},
+    level::Feature,
     limits::MESSAGE_HEAD_BYTES_MAX,
 };
 
@@ -419,7 +421,7 @@ impl Partition {
                 let (node, code) = (&row.failed_node, &row.error_code);
                 let what = format!("has failed at `{node}` with {code}: {cause}");
                 // A redrive of the caller repeats all of these steps.
-                match is_outcome_unknown(code) || execution.step_with_unknown_outcome().is_some() {
+                match may_have_acted(code) || execution.step_that_may_have_acted().is_some() {
                     true => ("SUBFLOW_OUTCOME_UNKNOWN", what),
                     false => ("SUBFLOW_FAILED", what),
                 }

@@ -493,7 +493,7 @@ fn step_whose_output_fails_takes_another_answer_after_a_redrive() {
     let first = bench.answer_command(step, &json!({}));
     assert_eq!(bench.give(first.clone()), Ok(true));
     let id = step.execution;
-    assert_eq!(bench.execution(id).error_code, "EXPRESSION_FAILED");
+    assert_eq!(bench.execution(id).error_code, "WAIT_ANSWER_USED");
     bench.send(redrive(id, "again".into()));
     assert_eq!(bench.give(first), Ok(true));
     assert_eq!(bench.step_states(id), [StepState::Running]);

@@ -17,7 +17,10 @@ use tidemill_sdk::{
     },
 };
 use tidemill_types::{
-    Timestamp, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX, text::shell_word,
+    Timestamp,
+    error::{is_outcome_unknown, may_have_acted},
+    limits::REDRIVE_STEPS_MAX,
+    text::shell_word,
 };
 use tokio::task::{JoinError, JoinSet};
 
@@ -35,21 +38,6 @@ use crate::{
 const PARALLEL: usize = 16;
 /// Number of executions that are searched at once.
 const PAGE: u32 = 200;
-
-/// The codes of steps that have failed after their work. Workers and code would do it again.
-const AFTER_WORK: [&str; 6] = [
-    "CONDITION_FAILED",
-    "ROUTING_LIMIT",
-    "FAN_OUT_LIMIT",
-    "EXECUTION_STEPS_LIMIT",
-    "BACKLOG_LIMIT",
-    "INVALID_COMPLETION",
-];
-
-/// Returns whether a step with this error runs again only if the command names it.
-fn may_have_acted(code: &str) -> bool {
-    is_outcome_unknown(code) || AFTER_WORK.contains(&code)
-}
 
 /// Chooses what is redriven. `None` means any.
 pub(super) struct Choice {
