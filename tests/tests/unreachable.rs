@@ -84,3 +84,37 @@ async fn leader_that_nobody_can_connect_to_gives_up_and_says_why() -> Result<()>
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_wrong_stored_address_gives_up_although_its_configured_one_works()
+-> Result<()> {
+    let cluster = Cluster::builder(3).partitions(1).start().await?;
+    let (open, is_open) = watch::channel(true);
+    let (first, outer) = (cluster.node(1), free_address().to_string());
+    let port = TcpListener::bind(&outer).await?;
+    tokio::spawn(firewall(port, first.peer.clone(), is_open));
+    let cli = cluster.cli();
+    let add = [
+        "cluster",
+        "add",
+        "1",
+        "--peer",
+        &outer,
+        "--grpc",
+        &first.grpc,
+    ];
+    cli.run(&add).await?.success()?;
+    until("node 1 leads", async || {
+        let transfer = cli.run(&["cluster", "transfer", "--to", "1"]).await;
+        transfer.ok()?.success().ok()
+    })
+    .await?;
+
+    open.send(false)?;
+    within(PATIENCE, "other nodes lead everything", async || {
+        let partitions = cluster.status_of(2).await.ok()?.partitions;
+        partitions.iter().all(|seen| seen.leader > 1).then_some(())
+    })
+    .await?;
+    first.logs("no other node can connect to this node").await
+}

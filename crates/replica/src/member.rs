@@ -1,6 +1,6 @@
 //! A node of the cluster, as all nodes know it.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use tidemill_types::{DirectoryId, NodeId};
@@ -52,10 +52,11 @@ impl Member {
         if members.iter().any(|member| member.id == self.id) {
             return Ok(());
         }
-        let ip = |member: &Self| member.peer.parse::<SocketAddr>().ok().map(|peer| peer.ip());
-        let is_remote = ip(self).is_some_and(|ip| !ip.is_loopback());
+        let is_remote = self.ip().is_some_and(|ip| !ip.is_loopback());
         let unreachable = members.iter().find(|member| {
-            ip(member).is_some_and(|ip| ip.is_unspecified() || (is_remote && ip.is_loopback()))
+            member
+                .ip()
+                .is_some_and(|ip| ip.is_unspecified() || (is_remote && ip.is_loopback()))
         });
         let Some(Self { id, peer, .. }) = unreachable else {
             return Ok(());
@@ -64,6 +65,27 @@ impl Member {
             "node {id} has the peer address {peer}, which other machines cannot call: first store its real addresses with \
              `tidemill cluster add {id} --peer HOST:PORT --grpc HOST:PORT --http HOST:PORT`, and then repeat this command"
         ))
+    }
+
+    /// Checks that the members could call this node. The one that is asked to add it may be the only one on its machine.
+    pub(crate) fn check_is_reached(&self, members: &[Self]) -> Result<(), String> {
+        let is_local =
+            self.peer.starts_with("localhost:") || self.ip().is_some_and(|ip| ip.is_loopback());
+        let is_remote = |ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+        let mut others = members.iter().filter(|other| other.id != self.id);
+        match others.find(|other| is_local && other.ip().is_some_and(is_remote)) {
+            None => Ok(()),
+            Some(other) => Err(format!(
+                "member {}: peer {:?} works only on one machine, but node {} is at {}: give the address at which other machines \
+                 reach the node",
+                self.id, self.peer, other.id, other.peer
+            )),
+        }
+    }
+
+    /// Returns the IP address for peers, unless it is a name.
+    fn ip(&self) -> Option<IpAddr> {
+        self.peer.parse::<SocketAddr>().ok().map(|peer| peer.ip())
     }
 
     /// Rejects `0.0.0.0` and `::`. [`Self::check`] accepts them, because a node that begins alone knows no other address.
@@ -152,6 +174,16 @@ mod tests {
             ("0.0.0.0:7470", 1, "10.0.0.1:7470", true),
         ] {
             let checked = member(id, peer).check_reaches(&[member(1, stored)]);
+            assert_eq!(checked.is_ok(), is_accepted, "{stored}, {peer}");
+        }
+        for (stored, id, peer, is_accepted) in [
+            ("10.0.0.1:7470", 2, "localhost:7470", false),
+            ("10.0.0.1:7470", 2, "[::1]:7470", false),
+            ("10.0.0.1:7470", 2, "node2:7470", true),
+            ("10.0.0.1:7470", 1, "localhost:7470", true),
+            ("127.0.0.1:7470", 2, "localhost:7471", true),
+        ] {
+            let checked = member(id, peer).check_is_reached(&[member(1, stored)]);
             assert_eq!(checked.is_ok(), is_accepted, "{stored}, {peer}");
         }
     }

@@ -14,7 +14,10 @@ use tidemill_types::DirectoryId;
 use tokio::time::sleep;
 use tonic::{Request, Status};
 
-use super::{link::caller, tls::CallerCertificate};
+use super::{
+    link::{caller, is_to_member},
+    tls::CallerCertificate,
+};
 use crate::{clones::Sender, directory::Directory, limits::REMOVAL_GRACE};
 
 /// Identifies the caller of a connection to the peer port.
@@ -73,7 +76,9 @@ pub(crate) fn members_only(
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| {
         directory.clones.check(Sender::of(&request)?)?;
-        if admit(&directory, &request, Status::failed_precondition)? != directory.node().0 {
+        let node = admit(&directory, &request, Status::failed_precondition)?;
+        // Nodes also try the addresses in their configuration, but forward no request there.
+        if node != directory.node().0 && is_to_member(request.metadata()) {
             directory.inbound.note_call();
         }
         Ok(request)

@@ -179,6 +179,11 @@ pub(crate) fn caller(metadata: &MetadataMap) -> Result<(u64, DirectoryId), Statu
         })
 }
 
+/// Returns whether the caller has used the address that the list of members has for this node.
+pub(crate) fn is_to_member(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(TO)
+}
+
 /// Returns the process that a call or an answer names. Older releases name none.
 pub(crate) fn process_of(metadata: &MetadataMap) -> Option<u64> {
     number(metadata, PROCESS).filter(|process| *process != 0)

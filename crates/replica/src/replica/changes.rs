@@ -25,9 +25,10 @@ impl Replica {
     pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
         member.check().map_err(ChangeError::Invalid)?;
         member.check_specified().map_err(ChangeError::Invalid)?;
-        member
-            .check_reaches(&self.members())
-            .map_err(ChangeError::Invalid)?;
+        let members = self.members();
+        let checked = member.check_reaches(&members);
+        let checked = checked.and_then(|()| member.check_is_reached(&members));
+        checked.map_err(ChangeError::Invalid)?;
         if member.id != self.node() {
             self.check_restore_is_complete().await?;
         }
