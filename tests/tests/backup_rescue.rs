@@ -1,7 +1,16 @@
 //! Makes a backup from the data directories that are left after the loss of a majority, like an operator does.
 
+use std::{collections::BTreeMap, ffi::OsString, fs, time::Instant};
+
 use anyhow::{Result, ensure};
 use tidemill_tests::{Cluster, Load, until};
+
+/// Returns the names and the lengths of the files of a node's log.
+fn files_of(data_dir: &str) -> Result<BTreeMap<OsString, u64>> {
+    let files = fs::read_dir(format!("{data_dir}/log"))?.flatten();
+    let files = files.map(|file| Ok((file.file_name(), file.metadata()?.len())));
+    files.collect()
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_nodes_give_a_backup_with_everything_that_was_acknowledged() -> Result<()> {
@@ -18,13 +27,15 @@ async fn stopped_nodes_give_a_backup_with_everything_that_was_acknowledged() -> 
     let load = Load::start(&old, 4).await?;
     load.goes_on().await?;
     old.node_mut(1).kill()?;
-    load.acknowledged_since(std::time::Instant::now()).await?;
+    load.acknowledged_since(Instant::now()).await?;
     load.goes_on().await?;
     for id in [2, 3] {
         old.node_mut(id).kill()?;
     }
     let acknowledged = load.started();
+    let before = files_of(&two)?;
     let rescued = cli.json(&rescue).await?;
+    ensure!(files_of(&two)? == before, "the last copy has changed");
     ensure!(rescued["partitions"][1]["node_id"] == 2, "{rescued}");
     cli.run(&["backup", "drill", &place]).await?.success()?;
 

@@ -8,7 +8,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use futures::stream;
 use openraft::storage::RaftStateMachine as _;
 use tidemill_rows::{Fence, journal::JournalHead};
-use tidemill_store::{NodeStore, StateStore};
+use tidemill_store::NodeStore;
 use tidemill_types::{DirectoryId, PartitionId, Timestamp};
 use tokio::time::timeout;
 
@@ -59,12 +59,15 @@ pub fn last_entry(store: &NodeStore, partition: PartitionId) -> io::Result<Optio
     Ok(last.map(|id| (id.committed_leader_id().term, id.index())))
 }
 
-/// Applies the rest of a node's log to `copy`, which has the state of that node. Blocks while it reads the log.
+/// Applies the rest of a partition's log to its state. No node may use the store afterwards, so it must be a copy. Blocks.
 ///
 /// # Errors
 /// An entry is damaged or missing, or the copy cannot be written.
-pub async fn apply_rest_of_log(store: &NodeStore, copy: &StateStore) -> io::Result<RescuedState> {
-    let partition = copy.group();
+pub async fn apply_rest_of_log(
+    store: &NodeStore,
+    partition: PartitionId,
+) -> io::Result<RescuedState> {
+    let copy = store.state(partition).map_err(io_error)?;
     let log = store.log(partition);
     let shared = Arc::new(Shared::new(partition, u64::MAX));
     let dir = Arc::<Path>::from(store.dir());

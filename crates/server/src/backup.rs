@@ -10,6 +10,6 @@ mod restore;
 
 pub use self::{
     drill::Drill,
-    rescue::{Rescue, RescuedPartition},
+    rescue::{Rescued, RescuedPartition, rescue},
     restore::{Needs, Restoration},
 };

@@ -20,6 +20,7 @@ mod space;
 mod state;
 mod stats;
 mod stop;
+mod stopped;
 mod unfinished;
 mod vendor;
 
@@ -37,4 +38,5 @@ pub use state::{
     Verified, first_in_checkpoint, verify_checkpoint,
 };
 pub use stats::{SYNC_BOUNDS_MICROS, StoreStats};
+pub use stopped::copy_stopped;
 pub use unfinished::UnfinishedDirectory;

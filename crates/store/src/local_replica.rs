@@ -8,7 +8,7 @@ use tidemill_types::PartitionId;
 use crate::{StoreError, file};
 
 /// The folder with one file for each partition whose replica has moved.
-const FOLDER: &str = "replicas";
+pub(crate) const FOLDER: &str = "replicas";
 
 /// The last replica of a partition on this node. The default is a replica that has never moved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

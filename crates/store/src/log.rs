@@ -25,12 +25,15 @@ use std::{
 use bytes::Bytes;
 use tidemill_types::PartitionId;
 
-pub(crate) use self::database::{FOLDER, LogDatabase};
 use self::{
     committed::WaitingPositions,
     mark::SyncMark,
     tail::{Group, Reading},
     writer::{Command, Writer},
+};
+pub(crate) use self::{
+    database::{FOLDER, LogDatabase},
+    mark::FILE as MARK,
 };
 use crate::{
     StoreError, StoreOptions, file,

@@ -3,29 +3,23 @@
 
 use std::{
     cmp::Reverse,
-    fs,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, bail, ensure};
 use tidemill_replica::{RescuedState, apply_rest_of_log, last_entry};
-use tidemill_store::{CheckpointFiles, NodeStore, StoreIdentity, StoreOptions};
+use tidemill_store::{CheckpointFiles, NodeStore, StoreIdentity, StoreOptions, copy_stopped};
 use tidemill_types::PartitionId;
 
-/// The folder for the copies in each data directory. A node empties its parent when it starts.
-const FOLDER: &str = "snapshots/rescue";
-
-/// The data directories of stopped nodes. No node can start on them until this value is dropped.
-pub struct Rescue {
-    nodes: Vec<StoppedNode>,
+/// The newest data of all partitions.
+pub struct Rescued {
+    /// The copies, the catalog first.
+    pub partitions: Vec<RescuedPartition>,
+    /// Why directories or replicas were unusable. They may have had more.
+    pub problems: Vec<String>,
 }
 
-struct StoppedNode {
-    identity: StoreIdentity,
-    store: NodeStore,
-}
-
-/// The copy of a partition. Its files exist until the [`Rescue`] is dropped.
+/// The copy of a partition.
 pub struct RescuedPartition {
     /// Number of the partition.
     pub id: PartitionId,
@@ -37,129 +31,113 @@ pub struct RescuedPartition {
     pub folder: PathBuf,
     /// The list of the files.
     pub files: CheckpointFiles,
-    /// Why other replicas were unusable. They may have had more.
-    pub problems: Vec<String>,
 }
 
-impl Rescue {
-    /// Opens the data directories. Blocks.
-    ///
-    /// # Errors
-    /// A directory is in use, is damaged, belongs to another cluster than the first one, or is no data directory.
-    pub fn open(dirs: &[PathBuf]) -> anyhow::Result<Self> {
-        let mut rescue = Self { nodes: Vec::new() };
-        for dir in dirs {
-            let identity = StoreIdentity::read(dir)?;
-            let identity = identity.with_context(|| {
-                format!("{} is no data directory: it has no IDENTITY", dir.display())
-            })?;
-            if let Some(first) = rescue.nodes.first() {
-                let (own, other) = (&identity.cluster, &first.identity.cluster);
-                ensure!(
-                    own == other,
-                    "{} belongs to the cluster {own:?}, but the first directory to {other:?}",
-                    dir.display()
-                );
-            }
-            let store = NodeStore::open(dir, &identity, options())?;
-            remove_copies(dir);
-            rescue.nodes.push(StoppedNode { identity, store });
-        }
-        Ok(rescue)
-    }
+/// A copy of a node's data directory.
+struct StoppedNode {
+    identity: StoreIdentity,
+    store: NodeStore,
+}
 
-    /// Copies the newest replica of each partition, the catalog first. Blocks.
-    ///
-    /// # Errors
-    /// No directory has a usable replica of a partition, or they belong to several clusters with one name.
-    pub async fn copy_all(&self) -> anyhow::Result<Vec<RescuedPartition>> {
-        let mut catalogs = Vec::new();
-        for node in &self.nodes {
-            // The log of a namesake could be the longest of every partition, so each catalog must be read.
-            catalogs.push(node.copy(PartitionId::CATALOG).await);
-        }
-        let mut origins = catalogs.iter().flatten().map(|copy| copy.state.origin);
-        let origin = origins.find(|origin| origin.0 != 0);
-        ensure!(
-            origins.all(|other| other.0 == 0 || Some(other) == origin),
-            "the directories belong to different clusters with the same name, for example from before and after a restore"
-        );
-        let catalog = self.copy_newest(PartitionId::CATALOG).await?;
-        let partitions = catalog.state.partitions;
-        let mut copies = vec![catalog];
-        for partition in (1..=partitions).map(PartitionId) {
-            copies.push(self.copy_newest(partition).await?);
-        }
-        Ok(copies)
-    }
-
-    async fn copy_newest(&self, partition: PartitionId) -> anyhow::Result<RescuedPartition> {
-        let problem = |node: &StoppedNode, error: anyhow::Error| {
-            let id = node.identity.node;
-            format!("partition {partition} of node {id} cannot be read: {error:#}")
+/// Copies the newest replica of each partition from the data directories `dirs` to the empty folder `work`. Only reads `dirs`.
+/// Blocks.
+///
+/// # Errors
+/// A directory is in use or is no data directory, they belong to several clusters, or none has a usable replica of a partition.
+pub async fn rescue(dirs: &[PathBuf], work: &Path) -> anyhow::Result<Rescued> {
+    let (mut nodes, mut problems) = (Vec::new(), Vec::new());
+    for (number, dir) in dirs.iter().enumerate() {
+        let shown = dir.display();
+        let identity = StoreIdentity::read(dir)?;
+        let identity = identity
+            .with_context(|| format!("{shown} is no data directory: it has no IDENTITY"))?;
+        let copy = work.join(number.to_string());
+        copy_stopped(dir, &copy)?;
+        let options = StoreOptions {
+            reserve_bytes: 0,
+            ..StoreOptions::default()
         };
-        let (mut replicas, mut problems) = (Vec::new(), Vec::new());
-        for node in &self.nodes {
-            match last_entry(&node.store, partition) {
-                Ok(last) => replicas.extend(last.map(|last| (last, node))),
-                Err(error) => problems.push(problem(node, error.into())),
-            }
+        match NodeStore::open(&copy, &identity, options) {
+            Ok(store) => nodes.push(StoppedNode { identity, store }),
+            Err(error) => problems.push(format!("the copy of {shown} cannot be opened: {error}")),
         }
-        replicas.sort_by_key(|(last, _)| Reverse(*last));
-        for (_, node) in replicas {
-            match node.copy(partition).await {
-                Ok(copy) => return Ok(RescuedPartition { problems, ..copy }),
-                Err(error) => problems.push(problem(node, error)),
-            }
-        }
-        if problems.is_empty() {
-            bail!("none of the directories has partition {partition}");
-        }
-        bail!("{}", problems.join("; "))
     }
+    check_one_cluster(&nodes).await?;
+    let catalog = newest(&nodes, PartitionId::CATALOG, &mut problems).await?;
+    let others = (1..=catalog.state.partitions).map(PartitionId);
+    let mut partitions = vec![catalog];
+    for id in others {
+        partitions.push(newest(&nodes, id, &mut problems).await?);
+    }
+    Ok(Rescued {
+        partitions,
+        problems,
+    })
+}
+
+/// Checks the names and the origins, because the log of a namesake could be the longest of every partition.
+async fn check_one_cluster(nodes: &[StoppedNode]) -> anyhow::Result<()> {
+    let mut origin = None;
+    for node in nodes {
+        let (own, first) = (&node.identity.cluster, &nodes[0].identity.cluster);
+        ensure!(
+            own == first,
+            "the directories belong to the clusters {first:?} and {own:?}"
+        );
+        // A damaged catalog is reported when it is needed.
+        let catalog = apply_rest_of_log(&node.store, PartitionId::CATALOG).await;
+        if let Some(own) = catalog
+            .ok()
+            .map(|state| state.origin)
+            .filter(|own| own.0 != 0)
+        {
+            ensure!(
+                *origin.get_or_insert(own) == own,
+                "the directories belong to different clusters with the same name, for example from before and after a restore"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Copies the newest replica of a partition that can be read.
+async fn newest(
+    nodes: &[StoppedNode],
+    id: PartitionId,
+    problems: &mut Vec<String>,
+) -> anyhow::Result<RescuedPartition> {
+    let problem = |node: &StoppedNode, error: anyhow::Error| {
+        let node = node.identity.node;
+        format!("partition {id} of node {node} cannot be read: {error:#}")
+    };
+    let mut replicas = Vec::new();
+    for node in nodes {
+        match last_entry(&node.store, id) {
+            Ok(last) => replicas.extend(last.map(|last| (last, node))),
+            Err(error) => problems.push(problem(node, error.into())),
+        }
+    }
+    replicas.sort_by_key(|(last, _)| Reverse(*last));
+    for (_, node) in replicas {
+        match node.copy(id).await {
+            Ok(copy) => return Ok(copy),
+            Err(error) => problems.push(problem(node, error)),
+        }
+    }
+    let reasons: String = problems.iter().flat_map(|one| ["; ", one]).collect();
+    bail!("none of the directories has a usable replica of partition {id}{reasons}")
 }
 
 impl StoppedNode {
-    /// The node's own state stays as it is. It must not get uncommitted entries, in case the other nodes return after all.
     async fn copy(&self, id: PartitionId) -> anyhow::Result<RescuedPartition> {
-        let place = self.store.dir().join(FOLDER).join(id.to_string());
-        let [applied, work, folder] = ["applied", "work", "copy"].map(|name| place.join(name));
-        remove(&place);
-        self.store.state(id)?.checkpoint(&applied)?;
-        let work = NodeStore::open(&work, &self.identity, options())?;
-        let copy = work.state(id)?;
-        copy.install(&applied)?;
-        let state = apply_rest_of_log(&self.store, &copy).await?;
+        let state = apply_rest_of_log(&self.store, id).await?;
+        let folder = self.store.dir().join(format!("copy-{id}"));
         Ok(RescuedPartition {
             id,
             node: self.identity.clone(),
             state,
-            files: copy.checkpoint(&folder)?,
+            files: self.store.state(id)?.checkpoint(&folder)?,
             folder,
-            problems: Vec::new(),
         })
     }
-}
-
-impl Drop for StoppedNode {
-    fn drop(&mut self) {
-        remove_copies(self.store.dir());
-    }
-}
-
-fn options() -> StoreOptions {
-    StoreOptions {
-        // The space that the node has kept free is for a day like this.
-        reserve_bytes: 0,
-        ..StoreOptions::default()
-    }
-}
-
-fn remove_copies(data_dir: &Path) {
-    remove(&data_dir.join(FOLDER));
-}
-
-/// What stays makes the next copy fail with a clear error, and goes when the node starts.
-fn remove(folder: &Path) {
-    let _ = fs::remove_dir_all(folder);
 }

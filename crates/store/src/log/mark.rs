@@ -16,7 +16,7 @@ use std::{
 
 use crate::{StoreError, file};
 
-const FILE: &str = "SYNCED";
+pub const FILE: &str = "SYNCED";
 const LEN: usize = 12;
 /// Maximum age of the mark on disk after a power cut.
 const SYNC_EVERY: Duration = Duration::from_secs(1);

@@ -1,8 +1,12 @@
 //! `tidemill backup …`
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet, fs::Permissions, os::unix::fs::PermissionsExt as _, path::PathBuf,
+    time::Duration,
+};
 
 use clap::{Args, Subcommand};
+use tempfile::TempDir;
 use tidemill_backup::{Backup as Stored, BackupError, Backups};
 use tidemill_node::clock;
 use tidemill_server::{
@@ -188,6 +192,16 @@ async fn fetch(
         backups.fetch(backup, partition, &folder).await?;
     }
     Ok(restoration)
+}
+
+/// Creates a temporary folder that only the user of this command can read, by default in that of the system.
+fn private_folder(parent: Option<PathBuf>, prefix: &str) -> Result<TempDir, Failure> {
+    let parent = parent.unwrap_or_else(std::env::temp_dir);
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(&parent)
+        .map_err(|error| Failure::failed("FILE", format!("{}: {error}", parent.display())))
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {

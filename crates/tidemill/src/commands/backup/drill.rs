@@ -1,9 +1,7 @@
 //! `tidemill backup drill`
 
 use std::{
-    fs::Permissions,
     io::{Write as _, stderr},
-    os::unix::fs::PermissionsExt as _,
     path::PathBuf,
 };
 
@@ -15,7 +13,7 @@ use tidemill_server::backup::Drill as Restored;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Chosen, failed, fetch, seconds, size};
+use super::{Chosen, failed, fetch, private_folder, seconds, size};
 use crate::{
     commands::worker::stop_signal, context::Context, failure::Failure, journal::chain::Chain,
 };
@@ -51,13 +49,7 @@ impl Drill {
             signalled.cancel();
         });
         let begun = Instant::now();
-        let parent = self.dir.unwrap_or_else(std::env::temp_dir);
-        // Only the user of this command can read the folder. It is deleted when `folder` is dropped.
-        let folder = tempfile::Builder::new()
-            .prefix("tidemill-drill-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(&parent)
-            .map_err(|error| Failure::failed("FILE", format!("{}: {error}", parent.display())))?;
+        let folder = private_folder(self.dir, "tidemill-drill-")?;
         let config = Restored::config(&folder.path().join("data"));
         let restoration = tokio::select! {
             fetched = fetch(&backups, &backup, &config, |copy| copy) => fetched?,

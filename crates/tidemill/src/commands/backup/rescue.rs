@@ -7,12 +7,12 @@ use clap::Args;
 use data_encoding::HEXLOWER;
 use serde_json::json;
 use tidemill_backup::{Backup, FileCopy, PartitionCopy, Upload};
-use tidemill_server::backup::{Rescue as StoppedNodes, RescuedPartition};
-use tidemill_types::text::shell_word;
+use tidemill_server::backup::{Rescued, RescuedPartition, rescue};
+use tidemill_types::{Timestamp, text::shell_word};
 use tokio::{fs::File, io::AsyncReadExt as _};
 
-use super::{Location, size};
-use crate::{context::Context, failure::Failure};
+use super::{Location, private_folder, size};
+use crate::{commands::worker::stop_signal, context::Context, failure::Failure};
 
 /// Size of the parts in which a file is read.
 const PART_BYTES: usize = 1024 * 1024;
@@ -23,8 +23,8 @@ const PART_BYTES: usize = 1024 * 1024;
 Example:
   tidemill backup rescue /mnt/backups --from /var/lib/tidemill
 
-Stop the node, and run this as its system user. The backup has everything that had reached this node, so
-usually much more than last night's. Then continue with `tidemill backup restore`. The data stays as it is.")]
+Stop the node first. The backup has everything that had reached it, so usually much more than last night's.
+Then continue with `tidemill backup restore`. The data folders are only read.")]
 pub struct Rescue {
     #[command(flatten)]
     location: Location,
@@ -32,18 +32,30 @@ pub struct Rescue {
     /// partition is taken.
     #[arg(long, value_name = "DIR", required = true)]
     from: Vec<PathBuf>,
+    /// Folder for temporary copies, with as much space as the data folders; default: the system's temporary folder.
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
 }
 
 impl Rescue {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        // A signal must not end the process before the copies are deleted: they have the data of all tenants.
+        let signal = stop_signal()?;
+        let work = private_folder(self.dir.clone(), "tidemill-rescue-")?;
+        tokio::select! {
+            stored = self.store(context, work.path()) => stored,
+            _ = signal => Err(Failure::failed("CANCELLED", "the rescue was interrupted")),
+        }
+    }
+
+    async fn store(&self, context: &Context, work: &Path) -> Result<(), Failure> {
         let backups = self.location.open()?;
         let earlier = backups.list().await?.into_iter();
         let earlier: Vec<_> = earlier.filter_map(|found| found.backup.ok()).collect();
-        let nodes = StoppedNodes::open(&self.from).map_err(failed)?;
         context.output.note("Reading all partitions…");
-        let copies = nodes.copy_all().await.map_err(|error| {
+        let Rescued { partitions: copies, problems } = rescue(&self.from, work).await.map_err(|error| {
             failed(error).hint(
-                "name the folders of all remaining nodes with --from, or restore an earlier backup",
+                "stop all remaining nodes, and name their folders with --from; or restore an earlier backup",
             )
         })?;
         let mut backup = described(&copies);
@@ -60,7 +72,9 @@ impl Rescue {
         }
         let backup = new.finish(partitions).await?;
 
-        let mut notes: Vec<String> = copies.iter().flat_map(warnings).collect();
+        let warning =
+            |problem| format!("Warning: {problem}. The data of the other nodes may be older.");
+        let mut notes: Vec<String> = problems.iter().map(warning).collect();
         notes.extend(behind(&backup, &earlier));
         notes.push(format!(
             "Work that had not reached these nodes is missing. If they were cut off or behind, that is more than the last \
@@ -71,12 +85,15 @@ impl Rescue {
         let mut text = format!("{}: {}", backup.name, size(backup.bytes()));
         let mut sources = Vec::new();
         for copy in &copies {
-            let (id, node, time) = (copy.id, copy.node.node, copy.state.changed_at);
-            text += &format!("\npartition {id}: from node {node}, last changed at {time}");
+            let (id, node) = (copy.id, copy.node.node);
+            let time = Some(copy.state.changed_at).filter(|time| *time != Timestamp::default());
+            let time = time.map(|time| time.to_string());
+            let shown = time.as_deref().unwrap_or("never");
+            text += &format!("\npartition {id}: from node {node}, last change: {shown}");
             sources.push(json!({
                 "partition": id.0,
                 "node_id": node.0,
-                "changed_at": time.to_string(),
+                "changed_at": time,
             }));
         }
         let answer = json!({
@@ -123,11 +140,6 @@ fn described(copies: &[RescuedPartition]) -> Backup {
         partitions: copies.iter().map(partition).collect(),
         ..Backup::default()
     }
-}
-
-fn warnings(copy: &RescuedPartition) -> impl Iterator<Item = String> {
-    let problems = copy.problems.iter();
-    problems.map(|problem| format!("Warning: {problem}. The copy of another node may be older."))
 }
 
 /// Returns a warning if a backup of the cluster has records that the nodes lack.
