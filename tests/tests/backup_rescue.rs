@@ -1,9 +1,15 @@
 //! Makes a backup from the data directories that are left after the loss of a majority, like an operator does.
 
-use std::{collections::BTreeMap, ffi::OsString, fs, time::Instant};
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
-use tidemill_tests::{Cluster, Load, until};
+use serde_json::json;
+use tidemill_tests::{Cluster, Load, damage, until};
 
 /// Returns the names and the lengths of the files of a node's log.
 fn files_of(data_dir: &str) -> Result<BTreeMap<OsString, u64>> {
@@ -70,5 +76,71 @@ async fn stopped_nodes_give_a_backup_with_everything_that_was_acknowledged() -> 
         old.node_mut(id).await_ready().await?;
     }
     load.finish(&old).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flows_follow_a_catalog_that_is_older_than_their_partitions() -> Result<()> {
+    let flow = |name: &str, answer: u32| {
+        let node = format!(
+            "{{id: a, componentId: transform, function: jsonata, fields: {{expression: '{answer}'}}}}"
+        );
+        format!("{{name: {name}, graph: {{nodes: [{node}]}}}}")
+    };
+    let folder = tempfile::tempdir()?;
+    let [place, early] = ["backups", "early"].map(|name| folder.path().join(name));
+    let mut old = Cluster::start(1).await?;
+    let (cli, data) = (old.cli(), old.node(1).data_dir.clone());
+    for name in ["replaced", "stopped", "deleted"] {
+        old.client().await?.apply_and_start(&flow(name, 1)).await?;
+    }
+    old.node_mut(1).kill()?;
+    damage::copy_folder(&data, &early)?;
+    old.restart(1).await?;
+    let client = old.client().await?;
+    client.apply_and_start(&flow("replaced", 2)).await?;
+    for name in ["stopped", "deleted"] {
+        cli.json(&["flow", "stop", name]).await?;
+    }
+    cli.json(&["flow", "delete", "deleted"]).await?;
+    old.node_mut(1).kill()?;
+    // Only the early copy has the catalog.
+    fs::create_dir_all(data.join("replicas"))?;
+    let left = r#"{"generation":0,"is_deleted":true}"#;
+    fs::write(data.join("replicas/0"), left)?;
+    let [place, early, data] = [place, early, data].map(|path| path.display().to_string());
+    let rescue = [
+        "backup", "rescue", &place, "--from", &early, "--from", &data,
+    ];
+    cli.json(&rescue).await?;
+
+    let mut new = Cluster::builder(1).partitions(2).prepare()?;
+    let (cli, config) = (new.cli(), new.node(1).config.display().to_string());
+    let restore = ["backup", "restore", &place, "--config", &config];
+    cli.json(&[&restore[..], &["--old-cluster-ended"]].concat())
+        .await?;
+    new.restart(1).await?;
+    let client = new.client().await?;
+    for name in ["replaced", "stopped"] {
+        until("the version of the catalog runs", async || {
+            let started = client.start(name, &json!({})).await.ok()?;
+            let ended = client
+                .wait(&started.execution_id, Duration::from_secs(30))
+                .await
+                .ok()?;
+            (ended.execution?.flow_version == 1).then_some(())
+        })
+        .await?;
+    }
+    let taken = client.apply_and_start(&flow("replaced", 3)).await;
+    ensure!(format!("{taken:?}").contains("same number"), "{taken:?}");
+    until("version 3 starts", async || {
+        client.apply_and_start(&flow("replaced", 4)).await.ok()
+    })
+    .await?;
+    // The partition may not have heard of the deletion before the crash.
+    cli.json(&["flow", "stop", "deleted"]).await?;
+    cli.json(&["flow", "delete", "deleted"]).await?;
+    client.apply_and_start(&flow("deleted", 1)).await?;
     Ok(())
 }

@@ -216,6 +216,7 @@ impl Decider for Catalog {
             | CatalogCommand::PrepareTrial(_)
             | CatalogCommand::OwnersKnown { .. }
             | CatalogCommand::Disarmed { .. }
+            | CatalogCommand::HomeIsNewer { .. }
             | CatalogCommand::ChangeJournal(_)
             | CatalogCommand::ClockJumped { .. }
             | CatalogCommand::SetTimeBack { .. }
@@ -372,6 +373,9 @@ impl Catalog {
                 self.owners_known(flow, revision, rows)
             }
             CatalogCommand::Disarmed { flow, activation } => self.disarmed(flow, activation, rows),
+            CatalogCommand::HomeIsNewer { flow, activation } => {
+                self.overtake_home(flow, activation, rows)
+            }
             CatalogCommand::ChangeJournal(change) => {
                 journal::change(&mut self.writes, change, rows)?;
                 Ok(CatalogReply::default())

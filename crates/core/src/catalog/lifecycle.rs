@@ -338,6 +338,47 @@ impl Catalog {
         })
     }
 
+    /// Repeats the catalog's last start or stop of a flow with a higher activation than `in_home`, which its home partition has from
+    /// a lost part of the catalog's history. A deletion cannot be undone, so the flow then becomes inactive.
+    pub(super) fn overtake_home(
+        &mut self,
+        id: FlowId,
+        in_home: u64,
+        rows: &dyn Rows,
+    ) -> Result<CatalogReply, DecideError> {
+        const DELETED: &str = "it was deleted, but the catalog has lost that change: delete it again before you apply it";
+        const CHANGED: &str = "the catalog has lost a later start or stop, so that one was undone";
+        let row: Option<DeploymentRow> = self.writes.read(rows, &deployment_key(id))?;
+        let mut row = row.ok_or_else(|| Rejection::FlowNotFound(id.to_string()))?;
+        let is_known = row.status == FlowStatus::Inactive && row.reason == DELETED;
+        let changed = in_home >= row.activation && !is_known;
+        if changed {
+            row.deadline = None;
+            row.cancel_running = false;
+            self.update_uses(id, rows, |catalog| {
+                let Some(activation) = in_home.checked_add(1) else {
+                    (row.status, row.version, row.previous) = (FlowStatus::Inactive, 0, 0);
+                    row.reason = DELETED.into();
+                    return catalog.transition(id, &mut row, kind::FLOW_STOPPED, SYSTEM, "");
+                };
+                (row.activation, row.reason) = (activation, CHANGED.into());
+                if matches!(row.status, FlowStatus::Starting | FlowStatus::Active) {
+                    // The workers may not have reconnected yet.
+                    (row.status, row.without_workers) = (FlowStatus::Starting, true);
+                    catalog.transition(id, &mut row, kind::FLOW_STARTING, SYSTEM, "");
+                } else {
+                    catalog.begin_stopping(id, &mut row, SYSTEM, "");
+                }
+            })?;
+        }
+        Ok(CatalogReply {
+            flow: id,
+            version: row.version,
+            created: false,
+            changed,
+        })
+    }
+
     /// Ends starts whose deadline has passed, as many as fit into one batch. If there are more, `next_due` returns a
     /// past time, so that the next turn ends them.
     pub(super) fn end_late_starts(&mut self, rows: &dyn Rows) -> Result<(), Damage> {

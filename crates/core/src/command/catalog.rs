@@ -203,6 +203,13 @@ pub enum CatalogCommand {
         /// Number of the activation.
         activation: u64,
     },
+    /// Reports that the home partition has a start, a stop or a deletion of the flow that the catalog has lost.
+    HomeIsNewer {
+        /// The flow.
+        flow: FlowId,
+        /// Number of the activation in the partition; `u64::MAX` after a deletion.
+        activation: u64,
+    },
     /// Archives or removes the oldest records of the journal.
     ChangeJournal(ChangeJournal),
     /// Reports that the catalog's time has jumped forward.

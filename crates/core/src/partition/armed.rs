@@ -190,6 +190,14 @@ impl Partition {
                 (owners, name) = (row.owners, row.name);
             }
         }
+        // Executions may still run the other document, and their steps name its nodes by number.
+        let key = plan_version_key(id, command.version);
+        let known = self.writes.read::<PlanVersionRow>(rows, &key)?;
+        if known.is_some_and(|known| known.content_hash != command.content_hash) {
+            let reason = "a version that the catalog has lost had the same number: change the flow, for example its description, \
+                          and publish it again";
+            return Err(Rejection::invalid("version", reason).into());
+        }
         let plan = compile(&command.document, &command.environment)
             .map_err(|reason| Rejection::invalid("document", reason))?;
         self.check_served(

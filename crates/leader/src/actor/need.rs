@@ -224,6 +224,7 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
         | Command::PrepareTrial(_)
         | Command::OwnersKnown { .. }
         | Command::Disarmed { .. }
+        | Command::HomeIsNewer { .. }
         | Command::ChangeJournal(_)
         | Command::ClockJumped { .. }
         | Command::SetTimeBack { .. }

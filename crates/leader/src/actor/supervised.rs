@@ -406,6 +406,7 @@ impl Supervised for Catalog {
             CatalogCommand::ChangeCodeSettings { .. } => "change_code_settings",
             CatalogCommand::OwnersKnown { .. } => "owners_known",
             CatalogCommand::Disarmed { .. } => "disarmed",
+            CatalogCommand::HomeIsNewer { .. } => "home_is_newer",
             CatalogCommand::ChangeJournal(_) => "change_journal",
             CatalogCommand::ClockJumped { .. } => "clock_jumped",
             CatalogCommand::SetTimeBack { .. } => "set_time_back",

@@ -1,12 +1,13 @@
 //! Repeats the changes of flows that a partition lacks after a start from copies of disks.
 //!
 //! Each partition continues with its own newest copy. Every node has the catalog, so its copy can be newer than that of a
-//! partition. The catalog then has starts, stops and deletions as complete that the partition has never seen.
+//! partition. The catalog then has starts, stops and deletions as complete that the partition has never seen. If the catalog is the older
+//! one, as after a rescue from a node that was behind, it undoes the later starts and stops in the partition.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
-use tidemill_core::{Partition, Rows};
+use tidemill_core::{Partition, Rows, command::CatalogCommand};
 use tidemill_leader::{
     actor::{AskError, PartitionHandle},
     peer::PeerCall as _,
@@ -119,10 +120,20 @@ async fn repair_flow(
                 Home::Changes => return Ok(false),
                 Home::IsNewer => {
                     let in_home = armed.map_or(0, |armed| armed.activation);
-                    let in_catalog = deployment.activation;
-                    HomeAnswer::Rejected(format!(
-                        "its copy is newer: it has activation {in_home}, and the catalog has {in_catalog}"
-                    ))
+                    let command = CatalogCommand::HomeIsNewer {
+                        flow,
+                        activation: in_home,
+                    };
+                    match node.catalog.ask(command).await {
+                        Ok(_) => {
+                            tracing::warn!(flow_id = %flow, "the catalog has lost a change of the flow: check it with `tidemill flow get`");
+                            return Ok(true);
+                        }
+                        Err(AskError::NotLeader { .. }) => HomeAnswer::Rejected(
+                            "its copy is newer, and another node leads the catalog".to_owned(),
+                        ),
+                        Err(error) => return Err(error),
+                    }
                 }
                 Home::LacksStart => {
                     // The workers were checked at the start, and may not have reconnected yet.
@@ -154,7 +165,7 @@ enum Home {
     Agrees,
     /// The flow is starting or stopping, so the result is not known yet.
     Changes,
-    /// The partition has a start or a stop that the catalog lacks. It rejects older ones, so nothing can be repeated.
+    /// The partition has a start or a stop that the catalog lacks. It rejects older ones.
     IsNewer,
     LacksStart,
     LacksStop,

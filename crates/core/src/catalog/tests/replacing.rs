@@ -147,3 +147,23 @@ fn version_belongs_to_the_account_that_has_started_it() {
     bench.ask(refused).expect("refused");
     assert_eq!(*bench.deployment().started_by, *"user:eve");
 }
+
+#[test]
+fn catalog_overtakes_a_partition_with_changes_that_it_has_lost() {
+    let (mut bench, flow) = Bench::with_two_versions();
+    let newer = |bench: &mut Bench, activation| {
+        let reply = bench.ask(CatalogCommand::HomeIsNewer { flow, activation });
+        reply.expect("a known flow").changed
+    };
+    assert!(newer(&mut bench, 4));
+    assert!(!newer(&mut bench, 4), "a repetition");
+    assert_eq!(bench.versions(), (FlowStatus::Starting, 1, 0));
+    bench.armed(flow, 5);
+    bench.stop().expect("stopping");
+    assert!(newer(&mut bench, 7));
+    let row = bench.deployment();
+    assert_eq!((row.status, row.activation), (FlowStatus::Stopping, 8));
+    assert!(newer(&mut bench, u64::MAX));
+    assert!(!newer(&mut bench, u64::MAX), "a repetition");
+    assert_eq!(bench.versions(), (FlowStatus::Inactive, 0, 0));
+}
