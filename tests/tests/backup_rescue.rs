@@ -43,6 +43,11 @@ async fn stopped_nodes_give_a_backup_with_everything_that_was_acknowledged() -> 
     let rescued = cli.json(&rescue).await?;
     ensure!(files_of(&two)? == before, "the last copy has changed");
     ensure!(rescued["partitions"][1]["node_id"] == 2, "{rescued}");
+    let again = cli.json(&rescue).await?;
+    ensure!(
+        again["backup"] != rescued["backup"],
+        "a backup was replaced"
+    );
     cli.run(&["backup", "drill", &place]).await?.success()?;
 
     let mut new = Cluster::builder(1).partitions(2).prepare()?;
@@ -112,7 +117,11 @@ async fn flows_follow_a_catalog_that_is_older_than_their_partitions() -> Result<
     let rescue = [
         "backup", "rescue", &place, "--from", &early, "--from", &data,
     ];
-    cli.json(&rescue).await?;
+    let rescued = cli.json(&rescue).await?;
+    let listed = cli.json(&["backup", "list", &place]).await?;
+    let times = rescued["partitions"].as_array().into_iter().flatten();
+    let newest = times.filter_map(|copy| copy["changed_at"].as_str()).max();
+    ensure!(listed[0]["taken_at"].as_str() < newest, "{listed}");
 
     let mut new = Cluster::builder(1).partitions(2).prepare()?;
     let (cli, config) = (new.cli(), new.node(1).config.display().to_string());

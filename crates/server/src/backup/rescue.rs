@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use tidemill_replica::{RescuedState, apply_rest_of_log, last_entry};
 use tidemill_store::{CheckpointFiles, NodeStore, StoreIdentity, StoreOptions, copy_stopped};
-use tidemill_types::PartitionId;
+use tidemill_types::{DirectoryId, PartitionId, Timestamp};
 
 /// The newest data of all partitions.
 pub struct Rescued {
@@ -25,6 +25,8 @@ pub struct RescuedPartition {
     pub id: PartitionId,
     /// The node that had its newest replica.
     pub node: StoreIdentity,
+    /// The last change in any partition of that node. An idle partition was up to date until about then.
+    pub node_ended_at: Timestamp,
     /// What it contains.
     pub state: RescuedState,
     /// The folder with the files.
@@ -37,6 +39,9 @@ pub struct RescuedPartition {
 struct StoppedNode {
     identity: StoreIdentity,
     store: NodeStore,
+    /// 0 if it is unknown.
+    origin: DirectoryId,
+    ended_at: Timestamp,
 }
 
 /// Copies the newest replica of each partition from the data directories `dirs` to the empty folder `work`. Only reads `dirs`.
@@ -58,11 +63,11 @@ pub async fn rescue(dirs: &[PathBuf], work: &Path) -> anyhow::Result<Rescued> {
             ..StoreOptions::default()
         };
         match NodeStore::open(&copy, &identity, options) {
-            Ok(store) => nodes.push(StoppedNode { identity, store }),
+            Ok(store) => nodes.push(StoppedNode::read(identity, store).await),
             Err(error) => problems.push(format!("the copy of {shown} cannot be opened: {error}")),
         }
     }
-    check_one_cluster(&nodes).await?;
+    check_one_cluster(&nodes)?;
     let catalog = newest(&nodes, PartitionId::CATALOG, &mut problems).await?;
     let others = (1..=catalog.state.partitions).map(PartitionId);
     let mut partitions = vec![catalog];
@@ -76,7 +81,7 @@ pub async fn rescue(dirs: &[PathBuf], work: &Path) -> anyhow::Result<Rescued> {
 }
 
 /// Checks the names and the origins, because the log of a namesake could be the longest of every partition.
-async fn check_one_cluster(nodes: &[StoppedNode]) -> anyhow::Result<()> {
+fn check_one_cluster(nodes: &[StoppedNode]) -> anyhow::Result<()> {
     let mut origin = None;
     for node in nodes {
         let (own, first) = (&node.identity.cluster, &nodes[0].identity.cluster);
@@ -84,15 +89,9 @@ async fn check_one_cluster(nodes: &[StoppedNode]) -> anyhow::Result<()> {
             own == first,
             "the directories belong to the clusters {first:?} and {own:?}"
         );
-        // A damaged catalog is reported when it is needed.
-        let catalog = apply_rest_of_log(&node.store, PartitionId::CATALOG).await;
-        if let Some(own) = catalog
-            .ok()
-            .map(|state| state.origin)
-            .filter(|own| own.0 != 0)
-        {
+        if node.origin.0 != 0 {
             ensure!(
-                *origin.get_or_insert(own) == own,
+                *origin.get_or_insert(node.origin) == node.origin,
                 "the directories belong to different clusters with the same name, for example from before and after a restore"
             );
         }
@@ -129,12 +128,34 @@ async fn newest(
 }
 
 impl StoppedNode {
+    async fn read(identity: StoreIdentity, store: NodeStore) -> Self {
+        let (mut origin, mut ended_at) = Default::default();
+        for id in store.groups() {
+            // A damaged replica is reported when it is needed.
+            if matches!(last_entry(&store, id), Ok(Some(_)))
+                && let Ok(state) = apply_rest_of_log(&store, id).await
+            {
+                ended_at = state.changed_at.max(ended_at);
+                if id.is_catalog() {
+                    origin = state.origin;
+                }
+            }
+        }
+        Self {
+            identity,
+            store,
+            origin,
+            ended_at,
+        }
+    }
+
     async fn copy(&self, id: PartitionId) -> anyhow::Result<RescuedPartition> {
         let state = apply_rest_of_log(&self.store, id).await?;
         let folder = self.store.dir().join(format!("copy-{id}"));
         Ok(RescuedPartition {
             id,
             node: self.identity.clone(),
+            node_ended_at: self.ended_at,
             state,
             files: self.store.state(id)?.checkpoint(&folder)?,
             folder,

@@ -59,6 +59,13 @@ impl Rescue {
             )
         })?;
         let mut backup = described(&copies);
+        // The time is the name, and an earlier rescue may have had better directories.
+        while earlier
+            .iter()
+            .any(|other| other.taken_at == backup.taken_at)
+        {
+            backup.taken_at.0 += 1;
+        }
         backup.fork = backup.find_fork(&earlier, async |_| false).await;
         let partitions = backup.partitions.clone();
         let mut new = backups.begin(backup).await?;
@@ -114,7 +121,7 @@ impl Rescue {
 /// Returns the manifest. The first copy is that of the catalog.
 fn described(copies: &[RescuedPartition]) -> Backup {
     let RescuedPartition { node, state, .. } = &copies[0];
-    let times = copies.iter().map(|copy| copy.state.changed_at);
+    let times = copies.iter().map(|copy| copy.node_ended_at);
     let partition = |copy: &RescuedPartition| PartitionCopy {
         partition: copy.id.0.into(),
         seq: copy.state.journal.seq,
@@ -130,8 +137,8 @@ fn described(copies: &[RescuedPartition]) -> Backup {
     Backup {
         cluster: node.cluster.clone(),
         origin: (state.origin.0 != 0).then(|| format!("{:016x}", state.origin.0)),
-        // The age of the data decides whether APIs still know its idempotency keys, and whether another backup is newer.
-        taken_at: times.max().unwrap_or_default(),
+        // The age of the oldest part decides whether APIs still know its idempotency keys, and whether another backup is newer.
+        taken_at: times.min().unwrap_or_default(),
         node: node.node.0,
         directory: format!("{:016x}", node.directory.0),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -145,7 +152,7 @@ fn described(copies: &[RescuedPartition]) -> Backup {
 /// Returns a warning if a backup of the cluster has records that the nodes lack.
 fn behind(rescued: &Backup, earlier: &[Backup]) -> Option<String> {
     let mut own = earlier.iter().filter(|other| other.has_cluster_of(rescued));
-    let last = own.next().filter(|last| !rescued.may_follow(last))?;
+    let last = own.find(|other| !rescued.may_follow(other))?;
     Some(format!(
         "Warning: the backup {} has work that these nodes lack. It may be the better one to restore.",
         last.name
