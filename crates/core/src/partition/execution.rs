@@ -26,6 +26,7 @@ use super::{
     Partition, SYSTEM,
     backlog::KeptMessage,
     budget::{Unwritten, fuel_of_rows},
+    held_pages::{EARLIER_PAGE_FAILED, Lists},
     joins::{count_at, holds_joins},
     wait_for::awaits_answer,
 };
@@ -61,6 +62,7 @@ pub(super) struct Execution {
     pub live_at: BTreeMap<u32, u32>,
     /// The same for the dead steps that keep a later join waiting.
     pub dead_at: BTreeMap<u32, u32>,
+    pub lists: Lists,
     /// Number of live steps that only a timer can continue.
     pub waiting: u32,
     /// Total size of the details of all errors in `steps`.
@@ -164,6 +166,14 @@ impl Execution {
         steps.filter(|(_, step)| step.state == StepState::Dead)
     }
 
+    /// Returns the dead step that explains a failure: the first one that has not only followed another.
+    pub fn cause(&self) -> Option<(&u32, &StepRow)> {
+        self.dead_steps().min_by_key(|(_, step)| {
+            let error = step.error.as_ref();
+            error.is_some_and(|error| error.code == EARLIER_PAGE_FAILED)
+        })
+    }
+
     /// Returns the first dead step that may have taken effect. A redrive would repeat it.
     pub fn step_that_may_have_acted(&self) -> Option<(&u32, &StepRow)> {
         self.dead_steps().find(|(_, step)| {
@@ -218,7 +228,7 @@ impl Execution {
 
     /// Sets the cause of a failure: the first dead step.
     pub fn note_cause(&mut self) {
-        let Some((_, step)) = self.dead_steps().next() else {
+        let Some((_, step)) = self.cause() else {
             return;
         };
         let code = step.error.as_ref().map(|error| error.code.clone());
@@ -437,9 +447,12 @@ impl Partition {
         let rows_read = 1 + joins.values().map(Vec::len).sum::<usize>();
         let waiting = steps.values().filter(|s| is_waiting(s)).count() as u32;
         let (mut live_at, mut dead_at) = (BTreeMap::new(), BTreeMap::new());
+        let mut lists = Lists::default();
         for step in steps.values() {
-            count_at(&mut live_at, step.node, false, step.state.is_live());
-            count_at(&mut dead_at, step.node, false, holds_joins(&plan, step));
+            let (is_live, holds) = (step.state.is_live(), holds_joins(&plan, step));
+            count_at(&mut live_at, step.node, false, is_live);
+            count_at(&mut dead_at, step.node, false, holds);
+            lists.count(step, [false; 2], [is_live, holds]);
         }
         let details_bytes = steps.values().map(|step| details_bytes(step)).sum();
         let execution = Execution {
@@ -458,6 +471,7 @@ impl Partition {
             steps_changed: BTreeSet::new(),
             live_at,
             dead_at,
+            lists,
             waiting,
             details_bytes,
             notify_end: NotifyEnd::No,
@@ -555,6 +569,9 @@ impl Partition {
         count_at(&mut execution.live_at, step.node, was_live, is_live);
         let holds = holds_joins(&execution.plan, step);
         count_at(&mut execution.dead_at, step.node, held, holds);
+        execution
+            .lists
+            .count(step, [was_live, held], [is_live, holds]);
         if is_live {
             execution.ended_before = execution.ended_before.min(id.step);
         } else if was_live {

@@ -8,35 +8,55 @@ use std::collections::{BTreeMap, VecDeque};
 use tidemill_flow::{Builtin, NodeIndex, PlanNode};
 use tidemill_rows::{
     Stored as _,
-    table::{QueueRow, queue_key},
+    table::{QueueRow, StepRow, queue_key},
 };
 use tidemill_types::{ExecutionId, StepId, limits::PAGE_WAITS_AT_STEPS};
 
-use super::{
-    Partition, execution::Execution, routing::COMPARISONS_PER_FUEL, steps::error, work::tier,
-};
+use super::{Partition, joins::count_at, routing::COMPARISONS_PER_FUEL, steps::error, work::tier};
 
 /// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
 const CALLS_PER_STEP: u32 = 100;
 
-/// The held steps of an execution by their flow node, the oldest first. No list is empty.
-pub(super) type HeldPages = BTreeMap<u32, VecDeque<(StepId, QueueRow)>>;
+/// The code of a step for a further page that has died, because an earlier page is dead.
+pub(super) const EARLIER_PAGE_FAILED: &str = "EARLIER_PAGE_FAILED";
 
-/// Returns a node with steps in `counts` that the next page of `paged` must not overtake.
-fn earlier_page_at(paged: &PlanNode, counts: &BTreeMap<u32, u32>) -> Option<u32> {
-    let mut nodes = counts.keys().copied();
+/// The held steps of an execution with their lists, the oldest first. Never empty.
+pub(super) type HeldPages = VecDeque<(StepId, u32, QueueRow)>;
+
+/// The numbers of the steps of an execution that come from lists with an order, by list and flow node. Each file of a folder is a list
+/// of its own, and must not hold up the others.
+#[derive(Debug, Default)]
+pub(super) struct Lists {
+    live: BTreeMap<(u32, u32), u32>,
+    dead: BTreeMap<(u32, u32), u32>,
+}
+
+impl Lists {
+    /// Counts a change of a step. `was` and `is` say whether it is live, and whether it is dead with work left.
+    pub fn count(&mut self, step: &StepRow, was: [bool; 2], is: [bool; 2]) {
+        if step.list != 0 {
+            count_at(&mut self.live, (step.list, step.node), was[0], is[0]);
+            count_at(&mut self.dead, (step.list, step.node), was[1], is[1]);
+        }
+    }
+
+    /// Returns a node at which an earlier page is dead. With `new`, the next execution would read on anyway.
+    fn dead_page_at(&self, list: u32, paged: &PlanNode) -> Option<u32> {
+        earlier_page_at(&self.dead, list, paged).filter(|_| !paged.keeps_place)
+    }
+}
+
+/// Returns a node with steps of a list in `counts` that the next page of `paged` must not overtake.
+fn earlier_page_at(counts: &BTreeMap<(u32, u32), u32>, list: u32, paged: &PlanNode) -> Option<u32> {
+    let mut nodes = counts
+        .range((list, 0)..=(list, u32::MAX))
+        .map(|(key, _)| key.1);
     nodes.find(|node| {
         paged
             .page_waits_for
             .binary_search(&NodeIndex(*node))
             .is_ok()
     })
-}
-
-/// Returns a node at which an earlier page is dead. With `new`, the next execution would read on anyway.
-fn dead_page_at(execution: &Execution, node: u32) -> Option<u32> {
-    let paged = execution.node(node);
-    earlier_page_at(paged, &execution.dead_at).filter(|_| !paged.keeps_place)
 }
 
 impl Partition {
@@ -65,7 +85,9 @@ impl Partition {
     /// execution can fail, and a redrive continues in order. It follows no error edge, because that would end the list.
     pub(super) fn hold_or_stop_page(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        let dead = dead_page_at(execution, step.node);
+        let dead = execution
+            .lists
+            .dead_page_at(step.list, execution.node(step.node));
         let Some(node) = dead.filter(|_| !self.is_redriving(id.execution)) else {
             return self.hold_page(id);
         };
@@ -74,15 +96,15 @@ impl Partition {
             execution.node(node).id
         );
         self.writes.delete(queue_key(id));
-        self.mark_dead(id, error("EARLIER_PAGE_FAILED", reason, true));
+        self.mark_dead(id, error(EARLIER_PAGE_FAILED, reason, true));
         self.settle(id.execution);
     }
 
     /// Keeps a queued step from the workers until [`Self::release_pages`] finds that its time has come.
     fn hold_page(&mut self, id: StepId) {
-        let row = self.queue_row(id);
+        let (list, row) = (self.executions.step(id).1.list, self.queue_row(id));
         let held = self.held_pages.entry(id.execution).or_default();
-        held.entry(row.node).or_default().push_back((id, row));
+        held.push_back((id, list, row));
         self.settle(id.execution);
     }
 
@@ -101,27 +123,24 @@ impl Partition {
             }
         }
         let working = (working + calling / CALLS_PER_STEP) as usize;
-        let count: usize = held.values().map(VecDeque::len).sum();
-        let room = (count + PAGE_WAITS_AT_STEPS as usize).saturating_sub(working);
-        let is_next =
-            |node: u32| earlier_page_at(execution.node(node), &execution.live_at).is_none();
-        let compared = held.len() * (execution.live_at.len() + execution.dead_at.len());
-        let mut lists: Vec<_> = held.iter_mut().filter(|list| is_next(*list.0)).collect();
-        let mut released = Vec::new();
-        while released.len() < room
-            && let Some((_, oldest)) = (lists.iter_mut())
-                .filter(|(_, steps)| !steps.is_empty())
-                .min_by_key(|(_, steps)| steps[0].0.step)
-        {
-            released.extend(oldest.pop_front());
+        let room = (held.len() + PAGE_WAITS_AT_STEPS as usize).saturating_sub(working);
+        let (mut released, mut passed) = (Vec::new(), 0);
+        while let Some((_, list, row)) = held.get(passed).filter(|_| released.len() < room) {
+            let (lists, paged) = (&execution.lists, execution.node(row.node));
+            if earlier_page_at(&lists.live, *list, paged).is_some() {
+                passed += 1;
+            } else {
+                let stops = lists.dead_page_at(*list, paged).is_some();
+                released.extend(held.remove(passed).map(|(step, _, row)| (step, row, stops)));
+            }
         }
-        held.retain(|_, steps| !steps.is_empty());
+        let compared = (passed + released.len()) * execution.live_at.len();
         if held.is_empty() {
             self.held_pages.remove(&id);
         }
         self.spend(compared as u64 / COMPARISONS_PER_FUEL);
-        for (step, row) in released {
-            if dead_page_at(&self.executions[id], row.node).is_some() {
+        for (step, row, stops) in released {
+            if stops {
                 self.builtins.push(tier(&row), row.flow, step);
             } else {
                 // Lists of steps show the mark, and the next leader need not hold the step.

@@ -21,8 +21,8 @@ pub(super) fn holds_joins(plan: &Plan, step: &StepRow) -> bool {
         && !(plan.nodes[step.node as usize].is_detached && step.outputs > 0)
 }
 
-/// Updates the number of a flow node's steps for which something is true, after a change of one of them. No number is 0.
-pub(super) fn count_at(counts: &mut BTreeMap<u32, u32>, node: u32, was: bool, is: bool) {
+/// Updates the number of the steps at a place, such as a flow node, for which something is true, after a change of one of them. No number is 0.
+pub(super) fn count_at<K: Ord + Copy>(counts: &mut BTreeMap<K, u32>, node: K, was: bool, is: bool) {
     if was == is {
         return;
     }
@@ -62,7 +62,7 @@ impl Partition {
             self.forget_arrivals(id, node, 0..arrivals.len());
             // Group the messages by edge. The stable sort keeps the order of arrival within each edge.
             arrivals.sort_by_key(|input| input.edge);
-            self.add_step(id, NodeIndex(node), arrivals);
+            self.add_step(id, NodeIndex(node), arrivals, 0);
         }
     }
 

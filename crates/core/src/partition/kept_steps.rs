@@ -23,7 +23,7 @@ impl Execution {
     /// Removes the steps from memory, except the two that explain a failure to people and to a calling flow.
     fn reduce_to_outline(&mut self) {
         self.pass_ended_steps();
-        let kept = [self.dead_steps().next(), self.step_that_may_have_acted()];
+        let kept = [self.cause(), self.step_that_may_have_acted()];
         let kept = kept.into_iter().flatten();
         self.steps = kept
             .map(|(number, step)| (*number, Box::new(step.clone())))

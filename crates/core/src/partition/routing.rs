@@ -149,6 +149,7 @@ impl Partition {
         let has_paths = self.level >= Feature::StableKeys.level();
         let (_, step) = self.executions.step(from);
         let (before, first) = (path_of(step).unwrap_or(from.step.into()), step.delivered);
+        let list = step.list;
         if has_paths {
             self.change_step(from, |step| step.delivered += routes.len() as u32);
         }
@@ -170,9 +171,9 @@ impl Partition {
                     arrivals.push(input);
                     self.touch(id);
                 } else if self.count_iteration(id, target) {
-                    self.add_step(id, target, vec![input]);
+                    self.add_step(id, target, vec![input], list);
                 } else {
-                    self.add_step_over_loop_limit(id, target, input);
+                    self.add_step_over_loop_limit(id, target, input, list);
                 }
             }
         }
@@ -214,10 +215,16 @@ impl Partition {
     }
 
     /// Creates a dead step for a message that exceeds the limit of a loop. The message is then not lost.
-    fn add_step_over_loop_limit(&mut self, id: ExecutionId, node: NodeIndex, input: InputRow) {
+    fn add_step_over_loop_limit(
+        &mut self,
+        id: ExecutionId,
+        node: NodeIndex,
+        input: InputRow,
+        list: u32,
+    ) {
         let node_of_loop = &self.executions[id].plan.nodes[node.index()];
         let limit = node_of_loop.max_iterations.unwrap_or_default();
-        let step = self.create_step(id, node, vec![input]);
+        let step = self.create_step(id, node, vec![input], list);
         self.mark_dead(
             step,
             error(

@@ -182,7 +182,7 @@ impl Partition {
             return CompletionStatus::Accepted;
         }
         let (node, inputs) = (NodeIndex(step.node), self.inputs_of_next_page(id));
-        let replaced_input = step.replaced_input;
+        let (replaced_input, list) = (step.replaced_input, step.list);
         let first_page_at =
             (self.level >= Feature::SameRequests.level()).then(|| step.time_of_fields());
         if execution.row.steps >= EXECUTION_STEPS_MAX {
@@ -195,7 +195,7 @@ impl Partition {
             return CompletionStatus::Accepted;
         }
         if self.return_messages(id, with_targets(messages), node_state, actor) {
-            let next = self.create_step(id.execution, node, inputs);
+            let next = self.create_step(id.execution, node, inputs, list);
             self.unwritten.bytes += place.len();
             self.executions[id.execution].resize(0, place.len());
             self.change_step(next, |step| {

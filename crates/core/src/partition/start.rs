@@ -343,6 +343,7 @@ impl Partition {
                 steps_changed: BTreeSet::new(),
                 live_at: BTreeMap::new(),
                 dead_at: BTreeMap::new(),
+                lists: Default::default(),
                 waiting: 0,
                 details_bytes: 0,
                 inputs: 0,
@@ -388,7 +389,7 @@ impl Partition {
     pub(super) fn add_roots(&mut self, id: ExecutionId) {
         let plan = Arc::clone(&self.executions[id].plan);
         for root in &plan.roots {
-            self.add_step(id, *root, vec![InputRow::default()]);
+            self.add_step(id, *root, vec![InputRow::default()], 0);
         }
         self.settle(id);
     }

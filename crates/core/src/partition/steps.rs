@@ -23,17 +23,24 @@ use crate::command::FlowFailure;
 
 impl Partition {
     /// Creates a step and adds it to its queue.
-    pub(super) fn add_step(&mut self, id: ExecutionId, node: NodeIndex, inputs: Vec<InputRow>) {
-        let step = self.create_step(id, node, inputs);
+    pub(super) fn add_step(
+        &mut self,
+        id: ExecutionId,
+        node: NodeIndex,
+        inputs: Vec<InputRow>,
+        list: u32,
+    ) {
+        let step = self.create_step(id, node, inputs, list);
         self.enqueue(step);
     }
 
-    /// Creates a pending step without adding it to a queue.
+    /// Creates a pending step without adding it to a queue. `list` is that of the step that it comes from, or 0.
     pub(super) fn create_step(
         &mut self,
         id: ExecutionId,
         node: NodeIndex,
         inputs: Vec<InputRow>,
+        list: u32,
     ) -> StepId {
         let now = self.writes.now();
         let execution = &mut self.executions[id];
@@ -47,7 +54,9 @@ impl Partition {
         execution.row.bytes += STEP_BYTES;
         count_at(&mut execution.live_at, node.0, false, true);
         let from = inputs.first().map_or(0, |input| input.from_step);
+        let begins_list = list == 0 && !execution.node(node.0).page_waits_for.is_empty();
         let row = Box::new(StepRow {
+            list: if begins_list { step.step + 1 } else { list },
             node: node.0,
             state: StepState::Pending,
             created_at: now,
@@ -56,6 +65,7 @@ impl Partition {
             revision: execution.row.revision + 1,
             ..StepRow::default()
         });
+        execution.lists.count(&row, [false; 2], [true, false]);
         self.unwritten.add(step_bytes(&row));
         execution.steps.insert(step.step, row);
         self.steps_added += 1;

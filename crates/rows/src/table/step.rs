@@ -190,6 +190,9 @@ stored! {
         delivered: u32 = 56,
         /// For a further page: when the step of the first one was created. `None` below level 25.
         first_page_at: Option<Timestamp> = 57,
+        /// The list whose pages must keep their order, if the step reads one or comes from one: the number of the step for
+        /// its first page, plus 1. Otherwise 0.
+        list: u32 = 58,
     }
 }
 

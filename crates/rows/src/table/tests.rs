@@ -34,6 +34,7 @@ proptest! {
     ) {
         round_trip(&StepRow {
             node: numbers[0],
+            list: numbers[1],
             state: StepState::from_number(state).expect("a state"),
             attempt: numbers[1],
             failures: numbers[2],

@@ -414,9 +414,7 @@ impl Partition {
             ExecutionState::Cancelled => ("SUBFLOW_CANCELLED", "was cancelled".to_owned()),
             ExecutionState::TimedOut => (TIMED_OUT, "has exceeded its timeout".to_owned()),
             ExecutionState::Failed => {
-                let cause = execution
-                    .dead_steps()
-                    .find_map(|(_, step)| step.error.as_ref());
+                let cause = execution.cause().and_then(|(_, step)| step.error.as_ref());
                 let cause = cause.map_or("", |cause| &cause.message);
                 let (node, code) = (&row.failed_node, &row.error_code);
                 let what = format!("has failed at `{node}` with {code}: {cause}");

@@ -226,3 +226,35 @@ fn dead_page_stops_the_later_ones_until_it_is_redriven() {
     }
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
 }
+
+#[test]
+fn bad_page_of_one_file_holds_up_no_other_file() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&format!(
+        "name: h
+graph:
+  nodes:
+    - {{id: files, componentId: transform, function: jsonata, fields: {{expression: '[1, 2]', items: true}}}}
+    - {{id: a, componentId: table, function: read}}
+    - {{id: map, componentId: w, function: f}}
+    - {{id: c, {UPSERT}}}
+  edges: [{{source: files, target: a}}, {{source: a, target: map}}, {{source: map, target: c}}]
+"
+    ));
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let [bad, good] = [bench.take().task, bench.take().task];
+    bench.served(bad, page(&[1], "two"));
+    let map = bench.take().task;
+    bench.succeed(map, &[json!(1)]);
+    let write = bench.take().task;
+    bench.served(good, page(&[], "two"));
+    let second = bench.take().task;
+    bench.fail(write, true);
+    bench.served(second, page(&[], "three"));
+    let third = bench.take().task;
+    bench.succeed(third, &[]);
+    let row = bench.execution(id);
+    assert_eq!((row.state, row.dead), (ExecutionState::Failed, 2));
+    assert_eq!(row.failed_node, "c");
+}
