@@ -303,6 +303,8 @@ impl ReplayedExecution {
                 }
                 return Ok(());
             }
+            // It keeps its turn. The records of the steps must show that they were dead.
+            "execution.redriven" if was == "running" => return Ok(()),
             "execution.redriven" => {
                 if was != "failed" {
                     return Err(format!("the execution was {was}"));

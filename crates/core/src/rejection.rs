@@ -36,8 +36,10 @@ pub enum Rejection {
     /// The tenant has no such execution, or its retention has ended.
     #[error("there is no execution {0}; finished ones are removed when their retention ends")]
     ExecutionNotFound(ExecutionId),
-    /// Only failed executions can be redriven.
-    #[error("execution {execution} is {state}, only a failed one can be redriven")]
+    /// Only failed executions can be redriven, and running ones with dead steps.
+    #[error(
+        "execution {execution} is {state}, only a failed one can be redriven, or a running one with dead steps that is not being redriven"
+    )]
     NotRedrivable {
         /// The execution in the request.
         execution: ExecutionId,

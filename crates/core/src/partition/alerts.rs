@@ -12,13 +12,13 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_flow::Plan;
+use tidemill_flow::{Plan, Wait};
 use tidemill_rows::{
     Stored as _,
     journal::{NewRecord, kind},
     key::{self, Table, after, after_prefix},
     table::{
-        AlertRow, AlertsRevisionRow, ArmedFlowRow, ExecutionState, WatchRow, alert_key,
+        AlertRow, AlertsRevisionRow, ArmedFlowRow, ExecutionState, StepRow, WatchRow, alert_key,
         alerts_prefix, alerts_revision_key, watch_key, watches_prefix,
     },
 };
@@ -63,14 +63,28 @@ pub(super) struct Alerts {
 }
 
 impl Alerts {
-    /// Notes the end of an execution. Without alerts, this costs nothing.
+    /// Notes dead steps of a running execution once, if it may go on for days because other steps wait.
+    pub fn note_dead_steps(&mut self, id: ExecutionId, execution: &mut Execution) {
+        /// A shorter wait only delays the notice of the end.
+        const LONG_MS: u64 = 10 * 60 * 1_000;
+        if execution.row.dead == 0 || execution.row.has_told_of_dead {
+            return;
+        }
+        let mut live = execution.live_at.keys().map(|node| execution.node(*node));
+        if live.any(|node| node.waits() && !matches!(node.wait, Some(Wait::DurationMs(..LONG_MS))))
+        {
+            execution.row.has_told_of_dead = true;
+            self.note_end(id, execution);
+        }
+    }
+
+    /// Notes the end of an execution, or the dead steps of a running one. Without alerts, this costs nothing.
     pub fn note_end(&mut self, id: ExecutionId, execution: &Execution) {
         let row = &execution.row;
         if !self.of_tenant.contains_key(&row.tenant) || row.is_trial() {
             return;
         }
         let cause = match row.state {
-            ExecutionState::Running => return,
             ExecutionState::Succeeded => None,
             // The failure of a notice must not cause the next one.
             _ if row
@@ -79,6 +93,13 @@ impl Alerts {
                 .is_some_and(|parent| parent.is_of_notice) =>
             {
                 return;
+            }
+            ExecutionState::Running => {
+                let dead = execution.step_that_may_have_acted().or(execution.cause());
+                let Some(cause) = dead.and_then(|(_, step)| node_and_code(execution, step)) else {
+                    return;
+                };
+                Some(cause)
             }
             ExecutionState::Failed => {
                 unknown_outcome(execution).or(Some((&*row.failed_node, &*row.error_code)))
@@ -155,6 +176,10 @@ impl Alerts {
 /// Returns the node and the code of a dead step that may have taken effect. The command in a notice would repeat it.
 fn unknown_outcome(execution: &Execution) -> Option<(&str, &str)> {
     let (_, step) = execution.step_that_may_have_acted()?;
+    node_and_code(execution, step)
+}
+
+fn node_and_code<'e>(execution: &'e Execution, step: &'e StepRow) -> Option<(&'e str, &'e str)> {
     Some((&*execution.node(step.node).id, &*step.error.as_ref()?.code))
 }
 

@@ -1,4 +1,4 @@
-//! Handles `Redrive`: runs the dead steps of a failed execution again. The execution continues from there.
+//! Handles `Redrive`: runs the dead steps of an execution again. A failed one continues from there.
 
 use std::sync::Arc;
 
@@ -60,8 +60,15 @@ impl Partition {
         if let Some(steps) = self.repeated(tenant, id, &request_id, fingerprint, rows)? {
             return Ok(PartitionReply::Redriven { steps });
         }
-        let state = self.executions[id].row.state;
-        if state != ExecutionState::Failed {
+        let row = &self.executions[id].row;
+        let state = row.state;
+        // Other items may wait for days, which must not hold up the repair of this one.
+        let is_running = state == ExecutionState::Running
+            && row.dead > 0
+            && row.ending.is_none()
+            && row.redrive.is_none()
+            && expected_ended_at.is_none();
+        if state != ExecutionState::Failed && !is_running {
             return Err(Rejection::NotRedrivable {
                 execution: id,
                 state,
@@ -124,25 +131,11 @@ impl Partition {
             self.executions[id].joins.clear();
         }
         self.stop_skipping(Culprit::Execution(id));
-        let execution = &mut self.executions[id];
-        let now = self.writes.now();
-        let retire_at = execution.row.retire_at.take();
-        execution.row.state = ExecutionState::Running;
-        execution.row.ended_at = None;
-        execution.row.reason.clear();
-        execution.row.failed_node.clear();
-        execution.row.error_code.clear();
-        execution.row.deadline = None;
-        if let Some(parent) = &mut execution.row.parent {
-            parent.was_redriven = true;
+        if !is_running {
+            self.reopen(id);
         }
-        execution.index_changed = true;
-        let counted = Counted::new(id, &execution.row);
-        self.note_activity(counted, Some(state), Some(ExecutionState::Running));
+        self.executions[id].row.has_told_of_dead = false;
         self.touch(id);
-        if let Some(due) = retire_at {
-            self.remove_timer(Timer::of_execution(TimerKind::Retire, id, due));
-        }
         let count = steps.len() as u32;
         self.record_execution(
             id,
@@ -155,7 +148,7 @@ impl Partition {
         let mut redrive = RedriveRow {
             steps: chosen,
             end: self.executions[id].row.steps,
-            next_at: now,
+            next_at: self.writes.now(),
             actor: scope.actor.to_string(),
             ..RedriveRow::default()
         };
@@ -163,11 +156,36 @@ impl Partition {
             self.store_repair(repair, &mut redrive, rows)?;
         }
         self.executions[id].row.redrive = Some(redrive);
-        if self.take_turn(id, key, false) {
+        if is_running || self.take_turn(id, key, false) {
             self.redrive_slice(id);
         }
         self.remember(tenant, id, &request_id, fingerprint, count);
         Ok(PartitionReply::Redriven { steps: count })
+    }
+
+    /// Makes a failed execution a running one.
+    fn reopen(&mut self, id: ExecutionId) {
+        let execution = &mut self.executions[id];
+        let retire_at = execution.row.retire_at.take();
+        execution.row.state = ExecutionState::Running;
+        execution.row.ended_at = None;
+        execution.row.reason.clear();
+        execution.row.failed_node.clear();
+        execution.row.error_code.clear();
+        execution.row.deadline = None;
+        if let Some(parent) = &mut execution.row.parent {
+            parent.was_redriven = true;
+        }
+        execution.index_changed = true;
+        let counted = Counted::new(id, &execution.row);
+        self.note_activity(
+            counted,
+            Some(ExecutionState::Failed),
+            Some(ExecutionState::Running),
+        );
+        if let Some(due) = retire_at {
+            self.remove_timer(Timer::of_execution(TimerKind::Retire, id, due));
+        }
     }
 
     /// Redrives dead steps until the batch is full. A timer continues with the rest.

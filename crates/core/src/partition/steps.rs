@@ -177,6 +177,7 @@ impl Partition {
         }
         self.release_pages(id);
         self.fire_joins(id);
+        self.alerts.note_dead_steps(id, &mut self.executions[id]);
         let execution = &self.executions[id];
         if execution.row.state.is_ended()
             || execution.row.live > 0

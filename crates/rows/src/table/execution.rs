@@ -181,6 +181,8 @@ stored! {
         /// Index of the first flow node to which a called flow has returned items from `new`. Only alerts depend on it, so an
         /// older leader may drop it.
         new_items_node: Option<u32> = 41,
+        /// Whether alerts have heard of its dead steps while others wait. An older leader may drop it.
+        has_told_of_dead: bool = 42,
         /// Number of steps that wait for an answer, after their attempt.
         awaiting_answer: u32 = 45,
         /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because

@@ -227,7 +227,7 @@ impl Folded {
                 return Ok(());
             }
             kind::EXECUTION_REDRIVEN => {
-                if self.state != ExecutionState::Failed {
+                if !matches!(self.state, ExecutionState::Failed | ExecutionState::Running) {
                     return Err(illegal(record, format!("it was {}", self.state)));
                 }
                 self.note_request(record);

@@ -450,3 +450,23 @@ fn notice_has_the_newest_name_of_its_flow() {
     watched.run(watched.orders, "DOWN");
     assert_eq!(watched.notices(0)[0]["flow"], "invoices");
 }
+
+#[test]
+fn dead_step_beside_a_long_wait_is_reported_and_can_be_redriven() {
+    for (wait, told) in [("1m", &[][..]), ("7d", &["failing NO 1"])] {
+        let mut watched = Watched::new(Alert::default());
+        let flow = watched.bench.arm(&format!(
+            "{{name: slow, multiRoot: true, graph: {{nodes: [{{id: a, componentId: w, function: f}},
+              {{id: b, componentId: wait, function: delay, fields: {{duration: {wait}}}}}]}}}}"
+        ));
+        let id = watched.run(flow, "NO");
+        assert_eq!(watched.told(0), told);
+        let bench = &mut watched.bench;
+        bench.redrive(id, "again");
+        let task = bench.take().task;
+        bench.succeed(task, &[]);
+        assert_eq!(bench.state(id), ExecutionState::Running);
+        bench.advance(7 * 24 * HOUR_MS);
+        assert_eq!(bench.state(id), ExecutionState::Succeeded);
+    }
+}
