@@ -123,7 +123,7 @@ async fn flows_follow_a_catalog_that_is_older_than_their_partitions() -> Result<
     let newest = times.filter_map(|copy| copy["changed_at"].as_str()).max();
     ensure!(listed[0]["taken_at"].as_str() < newest, "{listed}");
 
-    let mut new = Cluster::builder(1).partitions(2).prepare()?;
+    let mut new = Cluster::builder(1).prepare()?;
     let (cli, config) = (new.cli(), new.node(1).config.display().to_string());
     let restore = ["backup", "restore", &place, "--config", &config];
     cli.json(&[&restore[..], &["--old-cluster-ended"]].concat())

@@ -192,7 +192,9 @@ impl Partition {
         }
         // Executions may still run the other document, and their steps name its nodes by number.
         let key = plan_version_key(id, command.version);
-        let known = self.writes.read::<PlanVersionRow>(rows, &key)?;
+        // A start is also the repair of a damaged row.
+        let known = self.writes.get(rows, &key)?;
+        let known = known.and_then(|row| PlanVersionRow::from_bytes(row).ok());
         if known.is_some_and(|known| known.content_hash != command.content_hash) {
             let reason = "a version that the catalog has lost had the same number: change the flow, for example its description, \
                           and publish it again";
