@@ -90,3 +90,12 @@ fn index_lists_every_error_page() {
         );
     }
 }
+
+#[test]
+fn console_knows_the_codes_of_steps_that_have_failed_after_their_work() {
+    let file = root().join("console/src/screens/executions/control.ts");
+    let source = std::fs::read_to_string(file).expect("the source");
+    for code in tidemill_types::error::FAILED_AFTER_WORK {
+        assert!(source.contains(&format!("  '{code}',")), "{code}");
+    }
+}

@@ -14,24 +14,28 @@ pub fn is_outcome_unknown(code: &str) -> bool {
 /// The code of a dead step that has accepted its answer or signal, and has failed on it.
 pub const ANSWER_USED: &str = "WAIT_ANSWER_USED";
 
+/// The codes of steps that have failed after their work. The console has the same list.
+pub const FAILED_AFTER_WORK: [&str; 13] = [
+    "CONDITION_FAILED",
+    "ROUTING_LIMIT",
+    "FAN_OUT_LIMIT",
+    "EXECUTION_STEPS_LIMIT",
+    "BACKLOG_LIMIT",
+    "JOIN_TOO_LARGE",
+    "INVALID_COMPLETION",
+    "PYTHON_RESULT",
+    "PYTHON_SETTINGS",
+    "JAVASCRIPT_RESULT",
+    "JAVASCRIPT_SETTINGS",
+    "CHECKPOINT_REJECTED",
+    ANSWER_USED,
+];
+
 /// Returns whether the redrive of a step with this code needs a person's decision: its outcome is unknown, or it has failed
 /// after its work. Workers and code would do that work again, and an accepted answer would be dropped.
 #[must_use]
 pub fn may_have_acted(code: &str) -> bool {
-    is_outcome_unknown(code)
-        || matches!(
-            code,
-            "CONDITION_FAILED"
-                | "ROUTING_LIMIT"
-                | "FAN_OUT_LIMIT"
-                | "EXECUTION_STEPS_LIMIT"
-                | "BACKLOG_LIMIT"
-                | "JOIN_TOO_LARGE"
-                | "INVALID_COMPLETION"
-                | "PYTHON_RESULT"
-                | "JAVASCRIPT_RESULT"
-                | ANSWER_USED
-        )
+    is_outcome_unknown(code) || FAILED_AFTER_WORK.contains(&code)
 }
 
 /// Returns whether a step with `waitFor` fails with this code when its time for an answer is over.

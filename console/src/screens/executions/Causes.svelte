@@ -7,7 +7,7 @@
   import { route } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
   import ErrorNote from '../../ui/ErrorNote.svelte'
-  import { isUnknown, twiceWarning } from './control'
+  import { mayHaveActed, twiceWarning } from './control'
   import type { Query } from './query'
   import { runAgain } from './run-again.svelte'
   import { causeText, codeWords } from './words'
@@ -63,7 +63,7 @@
       : 'Each one continues with its dead steps and the same input, on its own version: later changes of the flow do not ' +
         'count.'
     const text = `${effect} Those that were already started anew, or whose callers no longer want their work, are left out.`
-    const warning = isUnknown(cause.errorCode) ? twiceWarning(cause.failedNode) : undefined
+    const warning = mayHaveActed(cause.errorCode) ? twiceWarning(cause.failedNode, cause.errorCode) : undefined
     if (!(await ask({ title: `${verb}?`, text, warning, verb }))) return
     await runAgain.start(wanted, found, version)
     onchange()

@@ -13,25 +13,46 @@ import { firstMessage, shownData } from '../flow/play'
 /** Copies of an execution are looked for among this number of the newest versions. */
 const VERSIONS_MAX = 5
 
-/** Returns whether an error means that the other system may have done the work. */
-export function isUnknown(code: string): boolean {
-  return /OUTCOME_UNKNOWN$|^SUBFLOW_(CANCELLED|TIMED_OUT|LOST)$/.test(code)
+/** The codes of steps that have failed after their work, as in `crates/types/src/error.rs`. */
+const FAILED_AFTER_WORK = [
+  'CONDITION_FAILED',
+  'ROUTING_LIMIT',
+  'FAN_OUT_LIMIT',
+  'EXECUTION_STEPS_LIMIT',
+  'BACKLOG_LIMIT',
+  'JOIN_TOO_LARGE',
+  'INVALID_COMPLETION',
+  'PYTHON_RESULT',
+  'PYTHON_SETTINGS',
+  'JAVASCRIPT_RESULT',
+  'JAVASCRIPT_SETTINGS',
+  'CHECKPOINT_REJECTED',
+  'WAIT_ANSWER_USED',
+]
+
+/** Returns whether an error means that the step may have done its work. */
+export function mayHaveActed(code: string): boolean {
+  return /OUTCOME_UNKNOWN$|^SUBFLOW_(CANCELLED|TIMED_OUT|LOST)$/.test(code) || FAILED_AFTER_WORK.includes(code)
 }
 
-/** Returns a dead step whose outcome is unknown. `only` limits the search to one step. */
-export function unknownStep(executionId: string, only?: number): Promise<Step | undefined> {
-  return uncertainStep(executionId, [StepState.DEAD], only)
+/** Limits a search to one step, or leaves out the steps with a code that the person has confirmed. */
+type Search = { only?: number; confirmed?: string }
+
+/** Returns a dead step that may have done its work. */
+export function unknownStep(executionId: string, search: Search): Promise<Step | undefined> {
+  return uncertainStep(executionId, [StepState.DEAD], search)
 }
 
-/** Returns a step in one of these states whose outcome is unknown. */
-async function uncertainStep(executionId: string, states: StepState[], only?: number): Promise<Step | undefined> {
+/** Returns a step in one of these states that may have done its work. */
+async function uncertainStep(executionId: string, states: StepState[], { only, confirmed }: Search = {}): Promise<Step | undefined> {
   let token = ''
   do {
     const page = { size: 1000, token }
     const answer = await executions.listSteps({ executionId, number: only, states, page })
     const found = answer.steps.find(({ error, state, worker, calls }) => {
       // A cancellation or a timeout does not take back a request that is on its way.
-      return isUnknown(error?.code ?? '') || (state === StepState.CANCELLED && (worker !== '' || calls !== undefined))
+      const code = error?.code ?? ''
+      return (code !== confirmed && mayHaveActed(code)) || (state === StepState.CANCELLED && (worker !== '' || calls !== undefined))
     })
     if (found) return found
     token = answer.nextToken
@@ -39,8 +60,10 @@ async function uncertainStep(executionId: string, states: StepState[], only?: nu
   return undefined
 }
 
-/** Returns the warning for a node whose outcome is unknown. */
-export function twiceWarning(node: string): string {
+/** Returns the warning for a node that has failed with this code, and may have done its work. */
+export function twiceWarning(node: string, code = ''): string {
+  if (code === 'WAIT_ANSWER_USED') return `${node} has taken its answer or signal, which does not come again. Copy it first.`
+  if (FAILED_AFTER_WORK.includes(code)) return `${node} has failed after its work, so that may happen twice.`
   return `Nobody knows whether ${node} has taken effect. Look into the other system first, or it may happen twice.`
 }
 
@@ -82,12 +105,12 @@ function oldVersionWarning(version: number, active: number): string {
 export async function redrive(requestId: string, execution: Execution, only?: number) {
   const ask = askHere()
   const executionId = execution.id
-  const [unknown, flow] = await Promise.all([unknownStep(executionId, only), flowOf(execution)])
+  const [unknown, flow] = await Promise.all([unknownStep(executionId, { only }), flowOf(execution)])
   const copy = await laterCopy(execution, flow)
   // The server would reject it, so there is nothing to ask.
   if (copy) throw new ApiError('rejected', `Its message was started anew as ${copy.id}. Continue with that execution.`)
   const warning = [
-    unknown && twiceWarning(unknown.node),
+    unknown && twiceWarning(unknown.node, unknown.error?.code),
     oldVersionWarning(execution.flowVersion, flow?.activeVersion ?? 0),
   ]
     .filter(Boolean)
@@ -115,7 +138,7 @@ export async function startAnew(requestId: string, execution: Execution, version
   const agreed = await ask({
     title: `Run version ${version} for real?`,
     text: `All steps run, also those that had succeeded. It begins with the message of ${clock(ms(execution.startedAt) ?? 0)}:`,
-    warning: unknown && twiceWarning(unknown.node),
+    warning: unknown && twiceWarning(unknown.node, unknown.error?.code),
     data: shownData(message),
     verb: 'Start anew',
   })

@@ -9,7 +9,7 @@ import { Action } from '../../lib/data.svelte'
 import { counted } from '../../lib/run/time-words'
 import { firstMessage } from '../flow/play'
 import type { Unwanted } from './callers'
-import { anewId, flowOf, isUnknown, laterCopy, unknownStep, unlessStartedAnew } from './control'
+import { anewId, flowOf, laterCopy, unknownStep, unlessStartedAnew } from './control'
 import { oldestFirst } from './oldest-first'
 import type { Query } from './query'
 
@@ -40,7 +40,7 @@ class RunAgain {
       `${counted(done, 'execution')} ${this.#version ? 'started anew' : 'run again'}${this.running ? ' so far' : ''}`,
       skipped > 0 && `${number(skipped)} ${this.#version ? 'started before, or gone' : 'did not have to'}`,
       copied > 0 && `${number(copied)} left out because the message was already started anew`,
-      unknown > 0 && `${number(unknown)} left out because the outcome of a step is unknown`,
+      unknown > 0 && `${number(unknown)} left out because another step may have taken effect`,
       ...Object.entries(unwanted).map(([reason, count]) => `${number(count)} left out because a caller ${reason}`),
     ]
       .filter(Boolean)
@@ -103,7 +103,7 @@ class RunAgain {
 
   async #one(requestId: string, one: Execution): Promise<Outcome> {
     // The question has warned only if this is the error of the first dead step.
-    if (one.stepsDead > 1 && !isUnknown(one.errorCode) && (await unknownStep(one.id))) return 'unknown'
+    if (one.stepsDead > 1 && (await unknownStep(one.id, { confirmed: one.errorCode }))) return 'unknown'
     // The server lets a message start anew after its copy has failed. But only the cause of that copy tells whether this
     // is safe: its outcome may be unknown.
     const copy = await laterCopy(one, this.#flow)
