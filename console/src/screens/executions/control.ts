@@ -44,7 +44,11 @@ export function unknownStep(executionId: string, search: Search): Promise<Step |
 }
 
 /** Returns a step in one of these states that may have done its work. */
-async function uncertainStep(executionId: string, states: StepState[], { only, confirmed }: Search = {}): Promise<Step | undefined> {
+async function uncertainStep(
+  executionId: string,
+  states: StepState[],
+  { only, confirmed }: Search = {},
+): Promise<Step | undefined> {
   let token = ''
   do {
     const page = { size: 1000, token }
@@ -52,7 +56,10 @@ async function uncertainStep(executionId: string, states: StepState[], { only, c
     const found = answer.steps.find(({ error, state, worker, calls }) => {
       // A cancellation or a timeout does not take back a request that is on its way.
       const code = error?.code ?? ''
-      return (code !== confirmed && mayHaveActed(code)) || (state === StepState.CANCELLED && (worker !== '' || calls !== undefined))
+      return (
+        (code !== confirmed && mayHaveActed(code)) ||
+        (state === StepState.CANCELLED && (worker !== '' || calls !== undefined))
+      )
     })
     if (found) return found
     token = answer.nextToken
@@ -62,7 +69,8 @@ async function uncertainStep(executionId: string, states: StepState[], { only, c
 
 /** Returns the warning for a node that has failed with this code, and may have done its work. */
 export function twiceWarning(node: string, code = ''): string {
-  if (code === 'WAIT_ANSWER_USED') return `${node} has taken its answer or signal, which does not come again. Copy it first.`
+  if (code === 'WAIT_ANSWER_USED')
+    return `${node} has taken its answer or signal, which does not come again. Copy it first.`
   if (FAILED_AFTER_WORK.includes(code)) return `${node} has failed after its work, so that may happen twice.`
   return `Nobody knows whether ${node} has taken effect. Look into the other system first, or it may happen twice.`
 }

@@ -82,7 +82,11 @@ impl Partition {
         let Some((original, rest)) = parts_of(&command.request_id) else {
             return Ok(());
         };
-        if command.trigger != ExecutionTrigger::Manual || rest.contains('-') {
+        if command.trigger != ExecutionTrigger::Manual {
+            return Ok(());
+        }
+        self.check_items_come_again(command.flow, original, rows)?;
+        if rest.contains('-') {
             return Ok(());
         }
         let owner = Owner::of(&command.scope, command.flow);
@@ -92,6 +96,33 @@ impl Partition {
                 None | Some(ExecutionState::Running | ExecutionState::Succeeded)
             )
         })
+    }
+
+    /// Rejects the copy of a failed execution with items from `new`. It would succeed without them, and forbid their redrive.
+    fn check_items_come_again(
+        &mut self,
+        flow: FlowId,
+        original: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let has_failed = |facts: Facts| facts.flow == flow && facts.state == ExecutionState::Failed;
+        // A copy is a way out of a damaged execution.
+        if original.partition() != self.writes.partition()
+            || !matches!(self.facts_of(original, rows), Ok(Some(facts)) if has_failed(facts))
+            || !self.is_readable(original, rows)?
+            || !self.hydrate(original, rows)?
+        {
+            return Ok(());
+        }
+        let Some(node) = self.executions[original].source_of_new_items() else {
+            return Ok(());
+        };
+        let reason = format!(
+            "{original} cannot be started anew, because its items from the node {:?} do not come again: repair its dead steps, \
+             or set the place back with `tidemill flow place` and start the flow",
+            node.id
+        );
+        Err(Rejection::invalid("request_id", reason).into())
     }
 
     /// Rejects a start with the request id of a copy, unless it does the work of the execution that it replaces, or its

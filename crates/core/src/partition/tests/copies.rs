@@ -201,3 +201,22 @@ fn starter_replaces_an_execution_with_its_repaired_message() {
     let repaired = |start: &mut StartExecution| start.message = message(json!(7));
     start_changed(&mut bench, flow, id, "2", repaired).expect("a copy");
 }
+
+#[test]
+fn execution_with_items_of_new_is_not_started_anew() {
+    for has_items in [true, false] {
+        let mut bench = Bench::with_worker(9);
+        let flow = bench.arm(places::FLOW);
+        bench.node_worker(2, 1, 9, &[]);
+        let id = bench.start(flow, json!(1));
+        if has_items {
+            let rows = bench.take();
+            bench.query(&rows, 1);
+        }
+        let failing = bench.take().task;
+        bench.fail(failing, true);
+        bench.fail_over();
+        let copy = start_anew(&mut bench, flow, id, "1");
+        assert_eq!(copy.is_err(), has_items, "{copy:?}");
+    }
+}
