@@ -3,6 +3,7 @@
 //! `gateway/backup.rs` makes the copies and sends them to the command line, which stores them (`crates/backup`). ADR 0017
 //! gives the reasons.
 
+mod ahead;
 mod drill;
 mod quiet;
 mod rescue;

@@ -20,7 +20,7 @@ use tidemill_store::{
 use tidemill_types::{PartitionId, TenantId, duration::FlowDuration, level::Levels};
 use tokio::task::spawn_blocking;
 
-use super::quiet;
+use super::{ahead::follow_catalog, quiet};
 use crate::boot::{copied::cancel_at_start, restored::record_at_start};
 
 /// The requirements of a backup for the node that restores it.
@@ -241,6 +241,9 @@ impl Restoration {
                 )?;
             }
             let state = store.state(partition)?;
+            if !partition.is_catalog() {
+                follow_catalog(&store.state(PartitionId::CATALOG)?, &state)?;
+            }
             if let Some(age_ms) = self.keys_age_ms.filter(|_| partition.is_catalog()) {
                 check_idempotency_times(&state, age_ms)?;
             }
