@@ -8,6 +8,7 @@ mod answer;
 mod completion;
 mod connectors;
 mod errors;
+mod frozen;
 mod memory;
 mod plans;
 mod probe;

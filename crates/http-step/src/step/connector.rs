@@ -23,6 +23,7 @@ use crate::{
     ConnectorSite, Reach, ServedStep,
     connectors::{Connectors, endpoint, login},
     fatal,
+    frozen::unless_frozen,
     memory::{self, Reserved},
     plans::Purpose,
     sent::{Sent, protection},
@@ -173,16 +174,26 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         plan: &ConnectorPlan,
         call: &Call,
     ) -> Result<Reply, Fault> {
+        let may_repeat = plan.is_harmless() || has_table(call);
+        let run = async {
+            let run = connectors.run(component, call);
+            // A late write would undo those of later steps. One that may not be repeated has no successor yet.
+            match may_repeat {
+                true => unless_frozen(run).await,
+                false => Some(run.await),
+            }
+        };
         let reason = tokio::select! {
             // A reply that is already there must win against the stop.
             biased;
-            reply = timeout(call.timeout + GRACE, connectors.run(component, call)) => match reply {
-                Ok(reply) => return reply,
+            reply = timeout(call.timeout + GRACE, run) => match reply {
+                Ok(Some(reply)) => return reply,
+                Ok(None) => "the machine has stood still during the attempt",
                 Err(_) => "the attempt has exceeded the node's timeout",
             },
             () = self.site.shutdown().cancelled() => "the machine has stopped during the attempt",
         };
-        Err(match plan.is_harmless() || has_table(call) {
+        Err(match may_repeat {
             true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),
             false => Fault::unknown(format!("{reason}. Its work may have taken effect")),
         })
