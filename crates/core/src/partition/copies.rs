@@ -85,11 +85,17 @@ impl Partition {
         if command.trigger != ExecutionTrigger::Manual {
             return Ok(());
         }
-        self.check_items_come_again(command.flow, original, rows)?;
+        let owner = Owner::of(&command.scope, command.flow);
+        // The earlier ones were checked when the last copy began.
+        let copies = self.copies_of(owner, original, rows).unwrap_or_default();
+        let counts = |(copy, _, facts): &&(ExecutionId, Hash, Option<Facts>)| {
+            replaces((*copy, facts.map(|facts| facts.state)), original, original)
+        };
+        let last = copies.iter().filter(counts).map(|copy| copy.0).max();
+        self.check_items_come_again(command.flow, last.unwrap_or(original), rows)?;
         if rest.contains('-') {
             return Ok(());
         }
-        let owner = Owner::of(&command.scope, command.flow);
         self.check_copies(owner, original, rows, |_, state| {
             matches!(
                 state,
@@ -102,23 +108,23 @@ impl Partition {
     fn check_items_come_again(
         &mut self,
         flow: FlowId,
-        original: ExecutionId,
+        id: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let has_failed = |facts: Facts| facts.flow == flow && facts.state == ExecutionState::Failed;
         // A copy is a way out of a damaged execution.
-        if original.partition() != self.writes.partition()
-            || !matches!(self.facts_of(original, rows), Ok(Some(facts)) if has_failed(facts))
-            || !self.is_readable(original, rows)?
-            || !self.hydrate(original, rows)?
+        if id.partition() != self.writes.partition()
+            || !matches!(self.facts_of(id, rows), Ok(Some(facts)) if has_failed(facts))
+            || !self.is_readable(id, rows)?
+            || !self.hydrate(id, rows)?
         {
             return Ok(());
         }
-        let Some(node) = self.executions[original].source_of_new_items() else {
+        let Some(node) = self.executions[id].source_of_new_items() else {
             return Ok(());
         };
         let reason = format!(
-            "{original} cannot be started anew, because its items from the node {:?} do not come again: repair its dead steps, \
+            "{id} cannot be started anew, because its items from the node {:?} do not come again: repair its dead steps, \
              or set the place back with `tidemill flow place` and start the flow",
             node.id
         );

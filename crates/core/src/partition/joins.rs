@@ -21,7 +21,8 @@ pub(super) fn holds_joins(plan: &Plan, step: &StepRow) -> bool {
         && !(plan.nodes[step.node as usize].is_detached && step.outputs > 0)
 }
 
-/// Updates the number of the steps at a place, such as a flow node, for which something is true, after a change of one of them. No number is 0.
+/// Updates the number of the steps at a place, such as a flow node, for which something is true, after a change of one
+/// of them. No number is 0.
 pub(super) fn count_at<K: Ord + Copy>(counts: &mut BTreeMap<K, u32>, node: K, was: bool, is: bool) {
     if was == is {
         return;

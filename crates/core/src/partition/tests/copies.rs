@@ -218,5 +218,16 @@ fn execution_with_items_of_new_is_not_started_anew() {
         bench.fail_over();
         let copy = start_anew(&mut bench, flow, id, "1");
         assert_eq!(copy.is_err(), has_items, "{copy:?}");
+        if copy.is_ok() {
+            // Now the copy gets the items, and fails.
+            bench.worker(1, 9);
+            bench.node_worker(2, 2, 9, &[]);
+            let rows = bench.take();
+            bench.query(&rows, 1);
+            let failing = bench.take().task;
+            bench.fail(failing, true);
+            bench.arm_version(flow, 2, places::FLOW);
+            start_anew(&mut bench, flow, id, "2").expect_err("the copy has items");
+        }
     }
 }
