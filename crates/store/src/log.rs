@@ -126,6 +126,7 @@ impl LogShared {
             space,
             mark,
             committed: Arc::clone(&committed),
+            wal_files: database.wal_files().unwrap_or_default(),
         };
         let writer = thread::Builder::new()
             .name("log-writer".to_owned())

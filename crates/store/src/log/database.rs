@@ -43,6 +43,9 @@ const LEVELS: i32 = 2;
 const LEVEL_BYTES: u64 = 1 << 50;
 const RECOVERY_READAHEAD_BYTES: usize = 2 << 20;
 
+/// The paths of WAL files by their numbers.
+pub type WalFiles = BTreeMap<u64, PathBuf>;
+
 pub struct LogDatabase {
     db: DBWithThreadMode<MultiThreaded>,
     /// Partitions that have a column family. The Rust binding of RocksDB cannot list them.
@@ -364,7 +367,7 @@ impl LogDatabase {
     /// so they are emptied here. Only the writer thread may call this: a write on another thread could reuse such a file meanwhile.
     pub fn free_unused(&self) -> Result<(), StoreError> {
         let first_needed = self.property(properties::MIN_LOG_NUMBER_TO_KEEP);
-        for (_, path) in self.wal_files().range(..first_needed) {
+        for (_, path) in self.wal_files().unwrap_or_default().range(..first_needed) {
             // The file must stay, because RocksDB renames it for the reuse. RocksDB itself deletes those that it does not keep.
             if let Err(error) = File::options().write(true).truncate(true).open(path) {
                 tracing::debug!(path = %path.display(), %error, "cannot empty an unused WAL file");
@@ -385,9 +388,47 @@ impl LogDatabase {
     /// Only the writer thread may call this.
     pub fn free_wal(&self) -> Result<(), StoreError> {
         let first_needed = self.property(properties::MIN_LOG_NUMBER_TO_KEEP);
-        if self.wal_files().range(first_needed..).count() <= 1 {
+        let files = self.wal_files().unwrap_or_default();
+        if files.range(first_needed..).count() <= 1 {
             return Ok(());
         }
+        self.flush_all()
+    }
+
+    /// Returns whether somebody has deleted a WAL file with entries that are in no table file yet. Otherwise it updates `known`,
+    /// the files at the last call. Only the writer thread may call this, because writes create and rename such files.
+    pub fn has_lost_wal(&self, known: &mut WalFiles) -> bool {
+        let Some(files) = self.wal_files() else {
+            return false;
+        };
+        let first_needed = self.property(properties::MIN_LOG_NUMBER_TO_KEEP);
+        let mut needed = known.range(first_needed..).map(|(number, _)| number);
+        let has_lost = needed.any(|number| !files.contains_key(number))
+            || files.range(first_needed..).next().is_none();
+        if !has_lost {
+            known.clear();
+        }
+        known.extend(files);
+        // If the whole folder is deleted, nothing can be saved, and the node stops.
+        has_lost && self.db.path().join("CURRENT").exists()
+    }
+
+    /// Writes the entries of deleted WAL files from memory to table files, and begins a new WAL file. Only the writer thread may
+    /// call this.
+    pub fn replace_lost_wal(&self, known: &mut WalFiles) -> Result<(), StoreError> {
+        // RocksDB fails if the file that it wants to reuse is missing.
+        for path in std::mem::take(known).values() {
+            let created = File::options().append(true).create(true).open(path);
+            created.map_err(|error| StoreError::path("create", path, &error))?;
+        }
+        // With nothing to flush, RocksDB would go on writing to the deleted file. No row has this key.
+        let mut batch = WriteBatch::default();
+        batch.delete([]);
+        self.write(batch, false)?;
+        self.flush_all()
+    }
+
+    fn flush_all(&self) -> Result<(), StoreError> {
         let groups = self.groups();
         for family in groups.into_iter().filter_map(|group| self.family(group)) {
             self.db.flush_cf(&family).map_err(failed("flush"))?;
@@ -398,15 +439,15 @@ impl LogDatabase {
         self.write(WriteBatch::default(), true)
     }
 
-    /// Returns the WAL files by their numbers. Returns none if the folder cannot be read.
-    fn wal_files(&self) -> BTreeMap<u64, PathBuf> {
-        let files = fs::read_dir(self.db.path()).into_iter().flatten().flatten();
+    /// Returns the WAL files, or `None` if the folder cannot be read.
+    pub fn wal_files(&self) -> Option<WalFiles> {
+        let files = fs::read_dir(self.db.path()).ok()?.flatten();
         let numbered = files.filter_map(|file| {
             let name = file.file_name();
             let number: u64 = name.to_str()?.strip_suffix(".log")?.parse().ok()?;
             Some((number, file.path()))
         });
-        numbered.collect()
+        Some(numbered.collect())
     }
 
     /// Reads all entries and verifies their checksums.

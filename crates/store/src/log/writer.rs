@@ -20,6 +20,7 @@ use tidemill_types::PartitionId;
 use super::{
     Done, LogDatabase, LogEntry,
     committed::{COMMITTED_AFTER, WaitingPositions},
+    database::WalFiles,
     format::{self, Position},
     mark::SyncMark,
     tail::Group,
@@ -96,6 +97,7 @@ pub struct Writer {
     pub space: Arc<SpaceMonitor>,
     pub mark: SyncMark,
     pub committed: Arc<WaitingPositions>,
+    pub wal_files: WalFiles,
 }
 
 /// Stops the store if the writer thread panics, because callers would get no answers any more.
@@ -149,6 +151,7 @@ impl Writer {
                 checked_at = Instant::now();
             }
         }
+        self.save_lost_wal();
         if self.stop.check().is_ok()
             && let Err(error) = self.mark.sync()
         {
@@ -285,6 +288,28 @@ impl Writer {
         }
     }
 
+    /// The names of WAL files end with `.log`, so people delete them to make space, and on all nodes at once. Stopping would lose
+    /// their entries, which are still in memory.
+    fn save_lost_wal(&mut self) {
+        if self.stop.check().is_err() || !self.database.has_lost_wal(&mut self.wal_files) {
+            return;
+        }
+        let (_, unflushed) = self.database.sizes();
+        let space = self.space.read(0);
+        if !space.is_ok_and(|space| space.free >= unflushed) {
+            tracing::error!(
+                "somebody has deleted *.log files of the Raft log: do not stop the node, but make space, so that it can save their entries"
+            );
+            return;
+        }
+        match self.database.replace_lost_wal(&mut self.wal_files) {
+            Ok(()) => tracing::warn!(
+                "somebody has deleted *.log files of the Raft log; the node has saved their entries from memory: never delete files in the data directory"
+            ),
+            Err(error) => drop(self.stop.failed(error)),
+        }
+    }
+
     fn check_health(&mut self) {
         if self.stop.check().is_err() {
             return;
@@ -298,6 +323,7 @@ impl Writer {
         if let Err(error) = self.mark.sync() {
             self.stop.stop(&error.to_string());
         }
+        self.save_lost_wal();
         self.database.mark_manifest();
         if let Err(error) = self.space.restore() {
             tracing::warn!(%error, "free disk space is unknown");

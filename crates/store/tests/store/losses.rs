@@ -92,3 +92,35 @@ fn lost_log_is_not_created_again_beside_a_state() {
     fs::remove_dir_all(dir.path().join("log")).expect("remove");
     assert_damaged(dir.path(), "log/CURRENT is missing");
 }
+
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "polls a condition, and has no runtime"
+)]
+fn running_node_saves_the_entries_of_deleted_wal_files() {
+    // With many entries, there are also files that RocksDB keeps for reuse.
+    for entries in [0, 20, 200] {
+        let dir = tempfile::tempdir().expect("dir");
+        let store = open(dir.path());
+        let log = store.log(GROUP);
+        for index in 0..entries {
+            append(&log, index..index + 1, 50_000);
+        }
+        // The third turn of an idle writer follows a look at its files.
+        let turns = store.writer_turns();
+        while store.writer_turns() < turns + 3 {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        for file in fs::read_dir(dir.path().join("log")).expect("list") {
+            let path = file.expect("a file").path();
+            if path.extension().is_some_and(|ending| ending == "log") {
+                // RocksDB may have deleted it.
+                drop(fs::remove_file(path));
+            }
+        }
+        drop((log, store));
+        let store = open(dir.path());
+        assert_eq!(read_all(&store.log(GROUP), 0).len() as u64, entries);
+    }
+}
