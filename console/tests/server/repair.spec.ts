@@ -98,6 +98,30 @@ test('failed orders are repaired, and each reaches the shop only after a questio
   shop.close()
 })
 
+const BESIDE_A_WAIT = `
+name: beside
+graph:
+  nodes:
+    - {id: begin, componentId: log, function: write}
+    - {id: post, componentId: http, function: request, connection: shop, fields: {method: POST, path: /orders}}
+    - {id: paid, componentId: wait, function: message, waitFor: {signal: paid, key: one}}
+  edges: [{source: begin, target: post}, {source: begin, target: paid}]
+`
+
+test('a dead step runs again while its execution waits', async ({ page, server }) => {
+  let requests = 0
+  const shop = createServer((_, response) => response.writeHead(++requests === 1 ? 422 : 204).end())
+  await once(shop.listen(0, '127.0.0.1').unref(), 'listening')
+  const connection = { baseUrl: `http://127.0.0.1:${(shop.address() as AddressInfo).port}`, networks: ['127.0.0.0/8'] }
+  await server.command(['apply', '-f', '-'], { input: JSON.stringify({ name: 'shop', connection }) })
+  await server.command(['flow', 'apply', '-', '--publish', '--start'], { input: BESIDE_A_WAIT })
+  const id = /exe_\w+/.exec(await server.command(['execution', 'start', 'beside']))
+  await page.goto(`flows/beside?execution=${id?.[0]}&node=post`)
+  await button(page, 'Run again from here').click()
+  await expect.poll(() => requests).toBe(2)
+  shop.close()
+})
+
 // The console names the month only of a distant time.
 const DISTANT_MONTH = new Date().getMonth() < 6 ? 10 : 4
 const YEARLY = `

@@ -270,7 +270,7 @@
           wide
         >
           {#snippet actions(failed)}
-            {#if session.can('executions.control', execution?.environment) && dead > 0}
+            {#if session.can('executions.control', execution?.environment) && (dead > 0 || !isPast)}
               <button
                 type="button"
                 class="button small"

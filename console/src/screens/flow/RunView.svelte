@@ -284,7 +284,7 @@
       {missing}
     >
       {#snippet actions(failed)}
-        {#if session.can('executions.control', environment) && dead > 0}
+        {#if session.can('executions.control', environment) && (dead > 0 || watched.isRunning)}
           <button
             type="button"
             class="button small"
