@@ -53,11 +53,12 @@ impl Rescue {
         let earlier = backups.list().await?.into_iter();
         let earlier: Vec<_> = earlier.filter_map(|found| found.backup.ok()).collect();
         context.output.note("Reading all partitions…");
-        let Rescued { partitions: copies, problems } = rescue(&self.from, work).await.map_err(|error| {
-            failed(error).hint(
-                "stop all remaining nodes, and name their folders with --from; or restore an earlier backup",
-            )
-        })?;
+        let hint = "stop all remaining nodes, and name their folders with --from; or restore an earlier backup";
+        let rescued = rescue(&self.from, work).await;
+        let Rescued {
+            partitions: copies,
+            problems,
+        } = rescued.map_err(|error| failed(error).hint(hint))?;
         let mut backup = described(&copies);
         // The time is the name, and an earlier rescue may have had better directories.
         while earlier
@@ -87,7 +88,7 @@ impl Rescue {
             "Work that had not reached these nodes is missing. If they were cut off or behind, that is more than the last \
              moment. Continue with:\n  tidemill backup restore {} {} --config FILE",
             shell_word(&self.location.location),
- shell_word(&backup.name)
+            shell_word(&backup.name)
         ));
         let mut text = format!("{}: {}", backup.name, size(backup.bytes()));
         let mut sources = Vec::new();
