@@ -248,8 +248,8 @@ impl Partition {
         }
     }
 
-    /// Notes that a called flow has returned items from `new` to a step, which may no longer wait for them. A repeated result
-    /// changes nothing.
+    /// Notes that a called flow has returned items from `new` to a step, or has failed with them. The step may no longer wait.
+    /// A repeated result changes nothing.
     pub(super) fn note_new_items(
         &mut self,
         tenant: TenantId,

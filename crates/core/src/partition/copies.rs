@@ -104,14 +104,16 @@ impl Partition {
         })
     }
 
-    /// Rejects the copy of a failed execution with items from `new`. It would succeed without them, and forbid their redrive.
+    /// Rejects the copy of an unsuccessful execution with items from `new`. It would succeed without them, and forbid their redrive.
     fn check_items_come_again(
         &mut self,
         flow: FlowId,
         id: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
-        let has_failed = |facts: Facts| facts.flow == flow && facts.state == ExecutionState::Failed;
+        let has_failed = |facts: Facts| {
+            facts.flow == flow && facts.state.is_ended() && facts.state != ExecutionState::Succeeded
+        };
         // A copy is a way out of a damaged execution.
         if id.partition() != self.writes.partition()
             || !matches!(self.facts_of(id, rows), Ok(Some(facts)) if has_failed(facts))
@@ -124,8 +126,8 @@ impl Partition {
             return Ok(());
         };
         let reason = format!(
-            "{id} cannot be started anew, because its items from the node {:?} do not come again: repair its dead steps, \
-             or set the place back with `tidemill flow place` and start the flow",
+            "{id} cannot be started anew, because its items from the node {:?} do not come again: redrive it if it has \
+             failed, or set the place back with `tidemill flow place` and start the flow",
             node.id
         );
         Err(Rejection::invalid("request_id", reason).into())

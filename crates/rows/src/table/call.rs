@@ -211,7 +211,7 @@ stored! {
         tracestate: String = 12,
         /// In `Find`: when `account` has started the calling flow. A newer account with this name is somebody else.
         started_at: Option<Timestamp> = 13,
-        /// In `Ended`: whether the output may contain items from `new`, which no other execution gets.
+        /// In `Ended`: whether the output or the failed execution may contain items from `new`, which no other execution gets.
         has_new_items: bool = 14,
         /// In `Start`: the nearest earlier item of the list whose start may not have arrived. In `Busy`: the start must wait
         /// for this item. No row has this field. An older leader ignores it, and accepts the starts in any order.

@@ -178,8 +178,8 @@ stored! {
         journal_secret: Option<crate::Salt> = 34,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
-        /// Index of the first flow node to which a called flow has returned items from `new`. Only alerts depend on it, so an
-        /// older leader may drop it.
+        /// Index of the first flow node whose called flow has returned items from `new`, or has failed with them. Only alerts
+        /// and the check of copies depend on it, so an older leader may drop it.
         new_items_node: Option<u32> = 41,
         /// Whether alerts have heard of its dead steps while others wait. An older leader may drop it.
         has_told_of_dead: bool = 42,

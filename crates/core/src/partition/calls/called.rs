@@ -387,8 +387,12 @@ impl Partition {
 
     /// Writes the row with the result of an execution. The output is added when it is sent, so that it is not stored twice.
     fn return_result(&mut self, id: ExecutionId, parent: ParentRow) {
-        let row = &self.executions[id].row;
-        self.put_result(id, result_of(id, row, parent, self.error_of_called(id)));
+        let execution = &self.executions[id];
+        let mut result = result_of(id, &execution.row, parent, self.error_of_called(id));
+        // Its items wait for a redrive, so a copy of the caller must not replace that. For an outline, this is a guess.
+        result.has_new_items = execution.row.state == ExecutionState::Failed
+            && execution.source_of_new_items().is_some();
+        self.put_result(id, result);
     }
 
     pub(super) fn put_result(&mut self, id: ExecutionId, result: CallMessage) {
@@ -457,6 +461,8 @@ impl Partition {
                 }
                 Err(reason) => result.error = Some(reason),
             }
+        } else if result.has_new_items && self.is_readable(id, rows)? && self.hydrate(id, rows)? {
+            result.has_new_items = self.executions[id].source_of_new_items().is_some();
         }
         Ok(Some(result))
     }

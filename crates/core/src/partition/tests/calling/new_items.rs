@@ -1,6 +1,7 @@
 //! Tests of sub-flows that read with `new`.
 
 use super::*;
+use crate::partition::tests::copies::start_anew;
 
 impl Pair {
     /// Lets the step with `new` find one row. Returns whether it has passed the row on.
@@ -49,4 +50,20 @@ fn sub_flow_that_nobody_waits_for_reads_after_a_redrive() {
     pair.fail();
     pair.called.redrive(pair.children()[0], "by hand");
     assert!(pair.read_row());
+}
+
+#[test]
+fn caller_is_not_started_anew_if_its_sub_flow_has_failed_with_items() {
+    for has_items in [true, false] {
+        let mut pair = Pair::new(&calling("flow: child", ""), places::FLOW);
+        pair.called.node_worker(2, 1, 9, &[]);
+        let caller = pair.start(json!(1));
+        if has_items {
+            assert!(pair.read_row());
+        }
+        pair.fail();
+        pair.caller.fail_over();
+        let copy = start_anew(&mut pair.caller, pair.parent, caller, "1");
+        assert_eq!(copy.is_err(), has_items, "{copy:?}");
+    }
 }
