@@ -11,7 +11,7 @@ use tidemill_types::{ExecutionId, StepId, error::is_outcome_unknown, limits::RED
 
 use super::{
     Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows, cancel::fingerprint,
-    repair::verb, timers::SLICE_PAUSE_MS,
+    repair::verb, respond::empty_reply, timers::SLICE_PAUSE_MS,
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
@@ -129,6 +129,8 @@ impl Partition {
             // The copy runs the joins.
             self.drop_arrivals(id, rows)?;
             self.executions[id].joins.clear();
+            // No step has received these messages now, so they would count as the result.
+            self.keep_reply(id, empty_reply());
         }
         self.stop_skipping(Culprit::Execution(id));
         if !is_running {

@@ -75,18 +75,22 @@ pub(super) fn respond(
     })
 }
 
+/// Returns a response without data.
+pub(super) fn empty_reply() -> Message {
+    Message {
+        data: Bytes::from_static(b"null"),
+        metadata: Bytes::from(json!({ "status": Respond::default().status }).to_string()),
+        ..Message::default()
+    }
+}
+
 impl Partition {
     /// Gives an execution an empty response if its flow has a `respond` node, and none has run. The author has chosen what
     /// callers see, so one who fails a check before that node must not get the data of the last step instead.
     pub(super) fn reply_with_nothing(&mut self, id: ExecutionId) {
         let execution = &self.executions[id];
         if execution.row.reply.is_none() && execution.plan.responds {
-            let nothing = Message {
-                data: Bytes::from_static(b"null"),
-                metadata: Bytes::from(json!({ "status": Respond::default().status }).to_string()),
-                ..Message::default()
-            };
-            self.keep_reply(id, nothing);
+            self.keep_reply(id, empty_reply());
         }
     }
 

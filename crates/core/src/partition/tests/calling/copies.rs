@@ -1,7 +1,7 @@
 //! Tests of called executions whose message a person has started anew.
 
 use super::*;
-use crate::partition::tests::copies::start_anew;
+use crate::partition::tests::{copies::start_anew, flowing::JOIN, repairing::repair};
 
 #[test]
 fn redrive_of_the_caller_does_not_continue_a_replaced_execution() {
@@ -20,4 +20,23 @@ fn redrive_of_the_caller_does_not_continue_a_replaced_execution() {
         assert!(pair.called.grants.is_empty());
     }
     assert_eq!(pair.children(), [child, copy]);
+}
+
+#[test]
+fn closed_execution_does_not_return_what_has_waited_at_its_join() {
+    let mut pair = Pair::new(&calling("flow: child", ""), JOIN);
+    let id = pair.start(json!(1));
+    pair.finish(&[json!(1)]);
+    let mut tasks = [pair.called.take().task, pair.called.take().task];
+    tasks.sort_by_key(|task| task.step.step);
+    pair.called.succeed(tasks[0], &[json!("a part")]);
+    pair.called.fail(tasks[1], true);
+    pair.exchange();
+    let (flow, child) = (pair.names["child"], pair.children()[0]);
+    start_anew(&mut pair.called, flow, child, "1").expect("a copy");
+    pair.called.echo_all();
+    pair.called.send(repair(child, 2, Repair::skip(None)));
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(pair.caller.outputs(id, 0), [json!(null)]);
 }
