@@ -16,7 +16,7 @@ use super::builtin::Builtin;
 use super::canonical::{canonical_fields, canonical_value};
 use super::form::Form;
 use super::graph::Digraph;
-use super::pages::{keeps_place, order_pages};
+use super::pages::{has_pages, keeps_place, order_pages};
 use super::plan::{EdgeIndex, NodeIndex, Plan, PlanEdge, PlanNode, RetryPolicy, Wait};
 use super::problem::{Problem, code};
 use super::python;
@@ -193,6 +193,7 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
         returns_items: returns_items(node),
         items_depth: 0,
         keeps_place: keeps_place(node),
+        has_pages: has_pages(node),
     }
 }
 

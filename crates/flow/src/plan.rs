@@ -141,6 +141,8 @@ pub struct PlanNode {
     pub items_depth: usize,
     /// Whether the node returns each item once, over all executions: a connector with `new`. Its node state is its place.
     pub keeps_place: bool,
+    /// Whether a step of the node may be followed by another one for the next page.
+    pub has_pages: bool,
 }
 
 impl PlanNode {

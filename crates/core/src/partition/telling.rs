@@ -51,12 +51,12 @@ fn output(execution: &Execution) -> Option<Vec<Message>> {
     if execution.is_outline || execution.steps.len() > OUTPUT_STEPS_MAX {
         return None;
     }
-    let message = |number| Some(execution.messages.get(&number)?.row().clone());
-    output_numbers(execution).into_iter().map(message).collect()
+    let message = |(number, _)| Some(execution.messages.get(&number)?.row().clone());
+    outputs(execution).into_iter().map(message).collect()
 }
 
-/// Returns the numbers of the messages that no step has received, in order.
-pub(super) fn output_numbers(execution: &Execution) -> Vec<u32> {
+/// Returns the numbers of the messages that no step has received, in order. Each has the number of its step, plus 1.
+pub(super) fn outputs(execution: &Execution) -> Vec<(u32, u32)> {
     // A message number alone is not enough: a built-in step may return the message that it received.
     // So compare the number of the step that sent it too.
     let received: BTreeSet<(u32, u32)> = execution
@@ -75,5 +75,5 @@ pub(super) fn output_numbers(execution: &Execution) -> Vec<u32> {
         .filter(|output| !received.contains(output))
         .collect();
     outputs.sort_unstable();
-    outputs.into_iter().map(|(number, _)| number).collect()
+    outputs
 }

@@ -3,31 +3,26 @@
 //! The request id of the start names the call, and the row of this request has the newest round that the partition has
 //! heard of. So a repeated message changes nothing, and neither does one of an earlier round.
 
-use bytes::Bytes;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tidemill_rows::{
     Key, Stored as _,
     table::{
         ArmedFlowRow, CallKind, CallMessage, ErrorRow, ExecutionRow, ExecutionState,
-        ExecutionTrigger, KEPT_REQUEST_BYTES, Message, ParentRow, RequestRow, Timer, TimerKind,
-        return_key,
+        ExecutionTrigger, KEPT_REQUEST_BYTES, ParentRow, RequestRow, Timer, TimerKind, return_key,
     },
 };
 use tidemill_types::{
     ExecutionId, FlowId, Scope,
     error::{is_outcome_unknown, may_have_acted},
     level::Feature,
-    limits::MESSAGE_HEAD_BYTES_MAX,
 };
 
-use super::{
-    ROUND_PREFIX, caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result,
-};
+use super::{ROUND_PREFIX, caller::TIMED_OUT, each::of_data, outbox::Item, route_of_result};
 use crate::{
     DecideError, Owner, Rejection,
     command::{NotifyEnd, PartitionReply, RedriveExecution, SendSignal, StartExecution},
-    partition::{Partition, SYSTEM, steps::error, telling::output_numbers, work::key_version},
+    partition::{Partition, SYSTEM, steps::error, work::key_version},
     write_buffer::{Damage, Rows},
 };
 
@@ -484,45 +479,6 @@ impl Partition {
             self.writes.put(return_key(id), result.to_bytes());
         }
         Ok(())
-    }
-
-    /// Returns what a webhook with `reply: wait` would get: the answer of `respond`, the only output, or a list of them.
-    fn output_of_called(
-        &mut self,
-        id: ExecutionId,
-        rows: &dyn Rows,
-    ) -> Result<Result<Message, ErrorRow>, Damage> {
-        let execution = &self.executions[id];
-        if let Some(reply) = execution.row.reply {
-            return Ok(Ok(self.message(id, reply, rows)?));
-        }
-        let numbers = output_numbers(execution);
-        self.spend(fuel_of_rows(numbers.len()));
-        match numbers[..] {
-            [] => return Ok(Ok(of_data("null"))),
-            [only] => return Ok(Ok(self.message(id, only, rows)?)),
-            _ => {}
-        }
-        let limit = self.config.message_bytes_max;
-        let (mut list, mut read) = (Vec::new(), 0);
-        for number in numbers {
-            let message = self.message(id, number, rows)?;
-            read += message.payload_len();
-            list.push(if list.is_empty() { b'[' } else { b',' });
-            list.extend_from_slice(if message.data.is_empty() {
-                b"null"
-            } else {
-                &message.data
-            });
-            if list.len() >= limit || read > limit + MESSAGE_HEAD_BYTES_MAX {
-                let reason = format!(
-                    "the output of {id} has more than {limit} bytes: let the called flow return less"
-                );
-                return Ok(Err(error(OUTPUT_TOO_LARGE, reason, true)));
-            }
-        }
-        list.push(b']');
-        Ok(Ok(of_data(Bytes::from(list))))
     }
 
     /// Handles `Confirmed`.

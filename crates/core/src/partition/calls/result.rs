@@ -1,16 +1,62 @@
-//! Reads the result of a called flow for the step that has called it.
+//! Builds the result of a called flow, and reads it for the step that has called it.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use serde_json::Value;
 use tidemill_flow::{
     Respond,
     webhook::{ATTACHMENT, Headers, read_answer},
 };
-use tidemill_rows::table::Message;
+use tidemill_rows::table::{ErrorRow, Message};
+use tidemill_types::{ExecutionId, limits::MESSAGE_HEAD_BYTES_MAX};
 
-use super::fuel_of_bytes;
-use crate::partition::Partition;
+use super::{called::OUTPUT_TOO_LARGE, each::of_data, fuel_of_bytes, fuel_of_rows};
+use crate::{
+    partition::{Partition, execution::Execution, steps::error, telling::outputs},
+    write_buffer::{Damage, Rows},
+};
 
 impl Partition {
+    /// Returns what a webhook with `reply: wait` would get: the answer of `respond`, the only output, or a list of them.
+    pub(super) fn output_of_called(
+        &mut self,
+        id: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<Result<Message, ErrorRow>, Damage> {
+        let execution = &self.executions[id];
+        if let Some(reply) = execution.row.reply {
+            return Ok(Ok(self.message(id, reply, rows)?));
+        }
+        let numbers = in_order_of_pages(execution);
+        self.spend(fuel_of_rows(numbers.len()));
+        match numbers[..] {
+            [] => return Ok(Ok(of_data("null"))),
+            [only] => return Ok(Ok(self.message(id, only, rows)?)),
+            _ => {}
+        }
+        let limit = self.config.message_bytes_max;
+        let (mut list, mut read) = (Vec::new(), 0);
+        for number in numbers {
+            let message = self.message(id, number, rows)?;
+            read += message.payload_len();
+            list.push(if list.is_empty() { b'[' } else { b',' });
+            list.extend_from_slice(if message.data.is_empty() {
+                b"null"
+            } else {
+                &message.data
+            });
+            if list.len() >= limit || read > limit + MESSAGE_HEAD_BYTES_MAX {
+                let reason = format!(
+                    "the output of {id} has more than {limit} bytes: let the called flow return less"
+                );
+                return Ok(Err(error(OUTPUT_TOO_LARGE, reason, true)));
+            }
+        }
+        list.push(b']');
+        Ok(Ok(of_data(Bytes::from(list))))
+    }
+
     /// Returns a result with its body as data, if that body is JSON in an attachment. Code returns JSON that is already a text
     /// like this, so that the caller of a webhook gets it unchanged.
     pub(super) fn with_json_body(&mut self, result: Message) -> Message {
@@ -52,6 +98,27 @@ impl Partition {
         self.spend(fuel_of_bytes(result.metadata.len()));
         stated_status(result).unwrap_or_else(|| Respond::default().status.into())
     }
+}
+
+/// Returns the numbers of the last messages of an execution. Those from earlier pages come first, even if their steps were slower,
+/// because the caller may write them in this order.
+fn in_order_of_pages(execution: &Execution) -> Vec<u32> {
+    let mut outputs = outputs(execution);
+    if outputs.len() > 1 {
+        // The first and the last step with pages on the way to each step, which are those of the outer and the inner list.
+        let mut pages = BTreeMap::new();
+        for (number, step) in &execution.steps {
+            let from = step.inputs.first().map_or(0, |input| input.from_step);
+            let (own, before) = (number + 1, pages.get(&from).copied());
+            if execution.node(step.node).has_pages {
+                pages.insert(own, (before.map_or(own, |(first, _)| first), own));
+            } else if let Some(before) = before {
+                pages.insert(own, before);
+            }
+        }
+        outputs.sort_by_key(|(_, from)| pages.get(from).copied());
+    }
+    outputs.into_iter().map(|(number, _)| number).collect()
 }
 
 /// Returns `metadata.status` of a message, if it is a whole number.

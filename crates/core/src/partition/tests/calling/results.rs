@@ -126,3 +126,25 @@ fn invalid_json_stays_a_text_and_a_file_has_no_data() {
         );
     }
 }
+
+#[test]
+fn result_has_the_order_of_the_pages_even_if_the_first_one_was_slow() {
+    let child = served::flow(r#", pages: {next: "{% $response.body.next %}"}"#);
+    let mut pair = Pair::new(&calling("flow: child", ""), &child);
+    pair.called.node_worker(2, 1, 9, &[]);
+    let id = pair.start(json!(1));
+    let mut later = Vec::new();
+    for (item, place) in [(1, "two"), (2, "three")] {
+        let reading = pair.called.take().task;
+        pair.called.served(reading, served::page(&[item], place));
+        let grants = &mut pair.called.grants;
+        let next = grants.iter().position(|grant| grant.served.is_none());
+        later.push(grants.remove(next.expect("a step for the page")));
+    }
+    for grant in later.iter().rev() {
+        pair.called
+            .succeed(grant.task, &[value(&grant.inputs[0].0)]);
+    }
+    pair.finish(&[]);
+    assert_eq!(pair.caller.outputs(id, 0), [json!([1, 2])]);
+}
