@@ -44,6 +44,7 @@ fn needs_order(node: &FlowNode) -> bool {
         || node.concurrency == Some(1)
         || replaces_one_file(node)
         || (writes_to(Builtin::Sql, node) && node.fields.contains_key("key"))
+        || (node.component_id == Builtin::Sql.component() && node.function == "execute")
 }
 
 /// Returns whether a built-in node makes a message of each item.
