@@ -11,7 +11,12 @@ import {
 } from '../../api/generated/tidemill/v1/execution_pb'
 
 /** The reason why a called execution is left out, as the words that follow "a caller". */
-export type Unwanted = 'is a trial' | 'has skipped the call' | 'was cancelled or has timed out' | 'was started anew'
+export type Unwanted =
+  | 'is a trial'
+  | 'has skipped the call'
+  | 'has followed an error edge'
+  | 'was cancelled or has timed out'
+  | 'was started anew'
 
 /**
  * Examines the caller of an execution, then the caller of that one, and so on.
@@ -36,6 +41,7 @@ export async function unwanted(called: Execution): Promise<Unwanted | undefined>
 function reasonOf({ trigger, state, replacedBy }: Execution, step: StepState | undefined): Unwanted | undefined {
   if (trigger === ExecutionTrigger.TRIAL) return 'is a trial'
   if (step === StepState.SKIPPED) return 'has skipped the call'
+  if (step === StepState.FAILED) return 'has followed an error edge'
   if (replacedBy !== '') return 'was started anew'
   // With `wait: false` or `maxFailures`, the step has left its failed calls to a later redrive.
   if (step === StepState.SUCCEEDED) return undefined

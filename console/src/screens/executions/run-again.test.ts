@@ -151,6 +151,7 @@ test.each<[string, Caller]>([
   ['has skipped the call', { state: ExecutionState.SUCCEEDED, step: StepState.SKIPPED }],
   ['was cancelled or has timed out', { state: ExecutionState.CANCELLED, step: StepState.CANCELLED }],
   ['was cancelled or has timed out', { state: ExecutionState.TIMED_OUT, step: 'missing' }],
+  ['has followed an error edge', { state: ExecutionState.SUCCEEDED, step: StepState.FAILED }],
   ['was started anew', { hasCopy: true }],
 ])('called execution is left out and counted if a caller %s', async (reason, caller) => {
   expect(await runCalled([caller], 0)).toBe(0)

@@ -15,6 +15,7 @@ use tidemill_sdk::{
 pub(super) enum Unwanted {
     Trial,
     Skipped,
+    Handled,
     Stopped,
     Replaced,
 }
@@ -25,6 +26,7 @@ impl Unwanted {
         match self {
             Self::Trial => ("trial", "is a trial"),
             Self::Skipped => ("skipped", "has skipped the call"),
+            Self::Handled => ("error_edge", "has followed an error edge"),
             Self::Stopped => ("stopped", "was cancelled or has timed out"),
             Self::Replaced => ("started_anew", "was started anew"),
         }
@@ -76,6 +78,8 @@ fn reason_of(caller: &Execution, step: Option<StepState>) -> Option<Unwanted> {
     match (caller.state(), step) {
         _ if caller.trigger() == ExecutionTrigger::Trial => Some(Unwanted::Trial),
         (_, Some(StepState::Skipped)) => Some(Unwanted::Skipped),
+        // That edge may have done the same work in another way.
+        (_, Some(StepState::Failed)) => Some(Unwanted::Handled),
         _ if !caller.replaced_by.is_empty() => Some(Unwanted::Replaced),
         // With `wait: false` or `maxFailures`, the step has left its failed calls to a later redrive.
         (_, Some(StepState::Succeeded)) => None,
@@ -98,6 +102,13 @@ mod tests {
         for step in [StepState::Dead, StepState::Succeeded] {
             assert!(reason_of(&caller, Some(step)) == Some(Unwanted::Replaced));
         }
+    }
+
+    #[test]
+    fn caller_wants_no_call_whose_failure_it_has_handled() {
+        let caller = Execution::default();
+        assert!(reason_of(&caller, Some(StepState::Failed)) == Some(Unwanted::Handled));
+        assert!(reason_of(&caller, Some(StepState::Dead)).is_none());
     }
 
     #[test]
