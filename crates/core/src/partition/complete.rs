@@ -100,8 +100,8 @@ impl Partition {
             Outcome::Success { .. } | Outcome::Served(ServedOutcome::Page { .. })
                 if self.could_lose_items(id) =>
             {
-                let reason = "the items stay new, because the caller of this redriven sub-flow may have gone on without it: \
-                              redrive the caller, or let its next execution read them";
+                let reason = "the items stay new, because this sub-flow was redriven or started anew, and its caller may not \
+                              get them: redrive the caller, or let its next execution read them";
                 self.fail(id, error("CALLER_NEEDED", reason, true), &actor);
                 CompletionStatus::Accepted
             }

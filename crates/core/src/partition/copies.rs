@@ -73,53 +73,56 @@ impl Partition {
         })
     }
 
-    /// Rejects the start of a copy if another copy runs or has succeeded, unless the person has confirmed it.
+    /// Rejects the start of a copy if another copy runs or has succeeded, unless the person has confirmed it. Returns whether
+    /// the copy replaces an execution whose output a caller wanted.
     pub(super) fn check_new_copy(
         &mut self,
         command: &StartExecution,
         rows: &dyn Rows,
-    ) -> Result<(), DecideError> {
+    ) -> Result<bool, DecideError> {
         let Some((original, rest)) = parts_of(&command.request_id) else {
-            return Ok(());
+            return Ok(false);
         };
         if command.trigger != ExecutionTrigger::Manual {
-            return Ok(());
+            return Ok(false);
         }
-        let owner = Owner::of(&command.scope, command.flow);
+        let (owner, is_confirmed) = (Owner::of(&command.scope, command.flow), rest.contains('-'));
         // The earlier ones were checked when the last copy began.
         let copies = self.copies_of(owner, original, rows).unwrap_or_default();
         let counts = |(copy, _, facts): &&(ExecutionId, Hash, Option<Facts>)| {
             replaces((*copy, facts.map(|facts| facts.state)), original, original)
         };
         let last = copies.iter().filter(counts).map(|copy| copy.0).max();
-        self.check_items_come_again(command.flow, last.unwrap_or(original), rows)?;
-        if rest.contains('-') {
-            return Ok(());
+        let last = last.unwrap_or(original);
+        // A copy is a way out of a damaged execution.
+        let facts = match last.partition() == self.writes.partition() {
+            true => self.facts_of(last, rows).unwrap_or_default(),
+            false => None,
+        };
+        let facts = facts.filter(|facts| facts.flow == command.flow);
+        if facts
+            .is_some_and(|facts| facts.state.is_ended() && facts.state != ExecutionState::Succeeded)
+        {
+            self.check_items_come_again(last, rows)?;
         }
-        self.check_copies(owner, original, rows, |_, state| {
-            matches!(
-                state,
-                None | Some(ExecutionState::Running | ExecutionState::Succeeded)
-            )
-        })
+        if !is_confirmed {
+            self.check_copies(owner, original, rows, |_, state| {
+                matches!(
+                    state,
+                    None | Some(ExecutionState::Running | ExecutionState::Succeeded)
+                )
+            })?;
+        }
+        Ok(facts.is_some_and(|facts| facts.is_for_caller))
     }
 
-    /// Rejects the copy of an unsuccessful execution with items from `new`. It would succeed without them, and forbid their redrive.
+    /// Rejects the copy of an execution with items from `new`. It would succeed without them, and forbid their redrive.
     fn check_items_come_again(
         &mut self,
-        flow: FlowId,
         id: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
-        let has_failed = |facts: Facts| {
-            facts.flow == flow && facts.state.is_ended() && facts.state != ExecutionState::Succeeded
-        };
-        // A copy is a way out of a damaged execution.
-        if id.partition() != self.writes.partition()
-            || !matches!(self.facts_of(id, rows), Ok(Some(facts)) if has_failed(facts))
-            || !self.is_readable(id, rows)?
-            || !self.hydrate(id, rows)?
-        {
+        if !self.is_readable(id, rows)? || !self.hydrate(id, rows)? {
             return Ok(());
         }
         let Some(node) = self.executions[id].source_of_new_items() else {
@@ -282,6 +285,7 @@ struct Facts {
     version: u32,
     trigger: ExecutionTrigger,
     state: ExecutionState,
+    is_for_caller: bool,
 }
 
 impl Facts {
@@ -291,6 +295,11 @@ impl Facts {
             version: row.version,
             trigger: row.trigger,
             state: row.state,
+            is_for_caller: row.lacks_caller
+                || row
+                    .parent
+                    .as_ref()
+                    .is_some_and(|parent| parent.wants_output),
         }
     }
 }

@@ -120,8 +120,7 @@ impl Partition {
     /// Returns true if a step would move the place of `new` for a caller that may never get the items.
     pub(super) fn could_lose_items(&self, id: StepId) -> bool {
         let (execution, step) = self.executions.step(id);
-        let parent = execution.row.parent.as_ref();
-        parent.is_some_and(|parent| parent.is_output_at_risk())
+        execution.row.is_output_at_risk()
             && execution.node(step.node).keeps_place
             && !execution.leaves_states()
     }

@@ -58,9 +58,17 @@ impl Partition {
             return Err(Rejection::FlowNotActive(command.flow).into());
         };
         self.check_claim_of_copy(&command, rows)?;
-        self.check_new_copy(&command, rows)?;
+        let lacks_caller = self.check_new_copy(&command, rows)?;
         self.check_start(&command)?;
-        self.start_version(command, version, identity, rows)
+        let reply = self.start_version(command, version, identity, rows)?;
+        if let PartitionReply::Started { execution, .. } = reply
+            && lacks_caller
+            && self.read_outline(execution, rows)?
+        {
+            self.executions[execution].row.lacks_caller = true;
+            self.touch(execution);
+        }
+        Ok(reply)
     }
 
     /// Returns the answer to an earlier request with the same request id. `is_seen` tells whether the caller sees the

@@ -183,6 +183,8 @@ stored! {
         new_items_node: Option<u32> = 41,
         /// Whether alerts have heard of its dead steps while others wait. An older leader may drop it.
         has_told_of_dead: bool = 42,
+        /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
+        lacks_caller: bool = 43,
         /// Number of steps that wait for an answer, after their attempt.
         awaiting_answer: u32 = 45,
         /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because
@@ -206,6 +208,16 @@ impl ExecutionRow {
         bytes[..16].copy_from_slice(&self.journal_secret?.0);
         bytes[16..].copy_from_slice(&hash.0);
         Some(Hash::of(&bytes))
+    }
+
+    /// Returns whether its output is meant for a caller that may never get it.
+    #[must_use]
+    pub fn is_output_at_risk(&self) -> bool {
+        self.lacks_caller
+            || self
+                .parent
+                .as_ref()
+                .is_some_and(|parent| parent.is_output_at_risk())
     }
 
     /// Returns whether the execution waits for its turn.

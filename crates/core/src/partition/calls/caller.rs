@@ -325,8 +325,7 @@ impl Partition {
             message.parent.key_seed = Some(Hash::of(&source));
         }
         message.parent.wants_output = subflow.wants_output();
-        let parent = execution.parent.as_deref();
-        message.parent.may_lose_output = parent.is_some_and(ParentRow::is_output_at_risk);
+        message.parent.may_lose_output = execution.is_output_at_risk();
         // A flow that returns nothing handles its items itself, so they must not come again.
         message.parent.returns_to_trial =
             subflow.wants_output() && self.executions[id.execution].passes_on_to_trial();

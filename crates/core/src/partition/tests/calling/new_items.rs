@@ -67,3 +67,21 @@ fn caller_is_not_started_anew_if_its_sub_flow_has_failed_with_items() {
         assert_eq!(copy.is_err(), has_items, "{copy:?}");
     }
 }
+
+#[test]
+fn copy_of_a_sub_flow_takes_no_items_from_its_caller() {
+    for called in ["child", "middle"] {
+        let mut pair = Pair::new(&calling(&format!("flow: {called}"), ""), places::FLOW);
+        let middle = pair.called.arm(&calling("flow: child", ""));
+        pair.names.insert("middle", middle);
+        pair.called.node_worker(2, 1, 9, &[]);
+        pair.start(json!(1));
+        pair.fail();
+        let (flow, original) = (pair.names[called], pair.children()[0]);
+        start_anew(&mut pair.called, flow, original, "1").expect("a copy");
+        pair.exchange();
+        assert!(!pair.read_row());
+        let source = *pair.children().last().expect("an execution");
+        assert_eq!(pair.called.execution(source).error_code, "CALLER_NEEDED");
+    }
+}
