@@ -103,7 +103,7 @@ impl Partition {
         if facts
             .is_some_and(|facts| facts.state.is_ended() && facts.state != ExecutionState::Succeeded)
         {
-            self.check_items_come_again(last, rows)?;
+            self.check_items_come_again(last, is_confirmed, rows)?;
         }
         if !is_confirmed {
             self.check_copies(owner, original, rows, |_, state| {
@@ -116,23 +116,33 @@ impl Partition {
         Ok(facts.is_some_and(|facts| facts.is_for_caller))
     }
 
-    /// Rejects the copy of an execution with items from `new`. It would succeed without them, and forbid their redrive.
+    /// Rejects the copy of an execution with items from `new` or from a cursor. It would succeed without them, and forbid their
+    /// redrive. Only a person knows whether a node state is a cursor.
     fn check_items_come_again(
         &mut self,
         id: ExecutionId,
+        is_confirmed: bool,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         if !self.is_readable(id, rows)? || !self.hydrate(id, rows)? {
             return Ok(());
         }
-        let Some(node) = self.executions[id].source_of_new_items() else {
-            return Ok(());
+        let execution = &self.executions[id];
+        let cursor = execution.row.cursor_node.filter(|_| !is_confirmed);
+        let reason = match (execution.source_of_new_items(), cursor) {
+            (Some(node), _) => format!(
+                "{id} cannot be started anew, because its items from the node {:?} do not come again: redrive it if it has \
+                 failed, or set the place back with `tidemill flow place` and start the flow",
+                node.id
+            ),
+            (None, Some(node)) => format!(
+                "the node {:?} of {id} has changed its settings or its state. If that is a cursor, a copy would not get the same \
+                 items: redrive the execution. Otherwise, use `tidemill execution start FLOW --like {id} --request-id \
+                 anew-ORIGINAL-VERSION-sure`, as in docs/repair.md",
+                execution.node(node).id
+            ),
+            (None, None) => return Ok(()),
         };
-        let reason = format!(
-            "{id} cannot be started anew, because its items from the node {:?} do not come again: redrive it if it has \
-             failed, or set the place back with `tidemill flow place` and start the flow",
-            node.id
-        );
         Err(Rejection::invalid("request_id", reason).into())
     }
 

@@ -185,6 +185,9 @@ stored! {
         has_told_of_dead: bool = 42,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
+        /// Index of the first flow node that has returned messages together with a new node state, such as a cursor. An older
+        /// leader may drop it.
+        cursor_node: Option<u32> = 44,
         /// Number of steps that wait for an answer, after their attempt.
         awaiting_answer: u32 = 45,
         /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because

@@ -231,3 +231,20 @@ fn execution_with_items_of_new_is_not_started_anew() {
         }
     }
 }
+
+#[test]
+fn execution_that_has_moved_a_cursor_is_started_anew_only_after_a_confirmation() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&chain(2));
+    let id = bench.start(flow, json!(1));
+    let outcome = Outcome::Success {
+        messages: vec![output(json!("item"))],
+        node_state: Some("7".into()),
+    };
+    let reading = bench.take().task;
+    bench.complete(reading, outcome);
+    fail_next(&mut bench);
+    bench.fail_over();
+    start_anew(&mut bench, flow, id, "1").expect_err("the item would be lost");
+    start_anew(&mut bench, flow, id, "1-sure").expect("a copy");
+}
