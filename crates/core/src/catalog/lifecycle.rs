@@ -38,6 +38,10 @@ pub(super) struct Wish {
     pub co_starters: Vec<String>,
 }
 
+/// The reason of an inactive flow that its home partition has as deleted.
+const DELETED: &str =
+    "it was deleted, but the catalog has lost that change: delete it again before you apply it";
+
 impl Catalog {
     pub(super) fn start(
         &mut self,
@@ -122,6 +126,7 @@ impl Catalog {
             return Ok(false);
         }
         let needed = match row.status {
+            FlowStatus::Inactive if row.reason == DELETED => Some(DELETED),
             FlowStatus::Inactive | FlowStatus::Active => None,
             FlowStatus::Starting => Some("wait until it is active, then start another version"),
             FlowStatus::Stopping => Some("wait until it is inactive, then start it"),
@@ -346,7 +351,6 @@ impl Catalog {
         in_home: u64,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
-        const DELETED: &str = "it was deleted, but the catalog has lost that change: delete it again before you apply it";
         const CHANGED: &str = "the catalog has lost a later start or stop, so that one was undone";
         let row: Option<DeploymentRow> = self.writes.read(rows, &deployment_key(id))?;
         let mut row = row.ok_or_else(|| Rejection::FlowNotFound(id.to_string()))?;

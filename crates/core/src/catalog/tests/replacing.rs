@@ -165,5 +165,8 @@ fn catalog_overtakes_a_partition_with_changes_that_it_has_lost() {
     assert_eq!((row.status, row.activation), (FlowStatus::Stopping, 8));
     assert!(newer(&mut bench, u64::MAX));
     assert!(!newer(&mut bench, u64::MAX), "a repetition");
+    bench
+        .start(1)
+        .expect_err("its partition would never accept it");
     assert_eq!(bench.versions(), (FlowStatus::Inactive, 0, 0));
 }
