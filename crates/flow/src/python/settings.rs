@@ -75,6 +75,17 @@ impl Written {
         settings
     }
 
+    /// Lets the values count that runs have written after a change which the catalog has lost. `last` is the highest number that it has
+    /// given to a change. Returns whether there were any.
+    pub fn forget_changes_after(&mut self, last: u64, changes: &BTreeMap<String, u64>) -> bool {
+        let later = self
+            .settings
+            .iter_mut()
+            .filter(|(_, written)| written.change > last);
+        let moved = later.map(|(name, written)| written.change = change_of(name, changes));
+        moved.count() > 0
+    }
+
     /// Returns the state after a run that has changed these settings. Leaves out what has no effect any more.
     pub fn after(
         mut self,

@@ -3,18 +3,21 @@
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use tidemill_api::{Kind as _, v1::CodeSettings};
+use tidemill_core::resource;
+use tidemill_flow::python::Written;
 use tidemill_leader::rows::prefix_range;
 use tidemill_rows::{
     Fence, Mutation, Stored as _,
     journal::{JournalEntry, JournalRecord},
     key::{self, Table},
     table::{
-        AlertsRevisionRow, ArmedFlowRow, DeploymentRow, FlowRow, alerts_revision_key,
-        deployment_key, flow_key, flow_of_key, last_tenant_key,
+        AlertsRevisionRow, ArmedFlowRow, DeploymentRow, FlowRow, NodeStateRow, ResourceId,
+        alerts_revision_key, deployment_key, flow_key, flow_of_key, last_tenant_key, resource_key,
     },
 };
 use tidemill_store::StateStore;
-use tidemill_types::{FlowId, PartitionId};
+use tidemill_types::{FlowId, PartitionId, Timestamp, environment::qualified};
 
 use super::quiet::rows;
 
@@ -23,10 +26,16 @@ const CLOCKS_DIFFER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// Number of journal records that are read at once.
 const PAGE: usize = 1_000;
 
-/// Makes sure that no new tenant gets the rows of a lost one, and that the partition accepts the catalog's alerts and owners.
+/// Makes sure that no new tenant gets the rows of a lost one, and that the partition has the catalog's owners and accepts its
+/// alerts and settings.
 pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow::Result<()> {
     let partition = state.group();
-    let (mut tenant, mut changes) = (last_tenant_in_journal(catalog, state), Vec::new());
+    let fence = catalog.get(&key::start(PartitionId::CATALOG, Table::Fence).freeze())?;
+    let ended_at = fence
+        .and_then(|row| Fence::decode(&row))
+        .unwrap_or_default()
+        .time;
+    let (mut tenant, mut changes) = (last_tenant_in_journal(state, ended_at), Vec::new());
     for (key, value) in rows(state, partition, Table::ArmedFlow)? {
         // A damaged row stops only its own flow.
         let (Some(flow), Ok(mut armed)) = (flow_of_key(&key), ArmedFlowRow::from_bytes(value))
@@ -34,9 +43,22 @@ pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow
             continue;
         };
         tenant = tenant.max(armed.tenant.0);
-        if owners_revision(catalog, flow).is_some_and(|known| known < armed.owners.revision) {
-            armed.owners.revision = 0;
+        if let Some((known, name)) = flow_in(catalog, flow)
+            && known.owners.revision < armed.owners.revision
+        {
+            (armed.owners, armed.name) = (known.owners, name);
             let value = armed.to_bytes();
+            changes.push(Mutation::Put { key, value });
+        }
+    }
+    for (key, value) in rows(state, partition, Table::NodeState)? {
+        let row = NodeStateRow::from_bytes(value).ok();
+        // In an earlier row, an unknown number belongs to settings that somebody has deleted.
+        if let Some(row) = row.filter(|row| row.updated_at >= ended_at)
+            && let Some(state) =
+                flow_of_key(&key).and_then(|flow| renumbered(catalog, flow, &row.state))
+        {
+            let value = NodeStateRow { state, ..row }.to_bytes();
             changes.push(Mutation::Put { key, value });
         }
     }
@@ -58,24 +80,56 @@ pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow
     Ok(())
 }
 
-fn owners_revision(catalog: &StateStore, flow: FlowId) -> Option<u64> {
+/// Returns the catalog's row of a flow, and its name with the environment.
+fn flow_in(catalog: &StateStore, flow: FlowId) -> Option<(FlowRow, String)> {
     let deployment = DeploymentRow::from_bytes(catalog.get(&deployment_key(flow)).ok()??).ok()?;
     let row = FlowRow::from_bytes(catalog.get(&flow_key(deployment.flow)).ok()??).ok()?;
-    Some(row.owners.revision)
+    let name = qualified(&row.name, &deployment.environment);
+    Some((row, name))
+}
+
+/// Returns the state of a node with code, if it refers to lost changes of its settings. Such a cursor would fall back to its first
+/// value, and later hide the change that gets the same number.
+fn renumbered(catalog: &StateStore, flow: FlowId, state: &[u8]) -> Option<Bytes> {
+    let mut written = Written::read(state);
+    // The state of a worker could have a similar form.
+    if serde_json::to_vec(&written).ok()? != state {
+        return None;
+    }
+    let (row, name) = flow_in(catalog, flow)?;
+    let kind = CodeSettings::INFO.number;
+    let stored = catalog
+        .get(&resource_key(row.tenant, &ResourceId { kind, name }))
+        .ok()?;
+    let spec = stored
+        .map(resource::from_row)
+        .transpose()
+        .ok()?
+        .and_then(|found| found.spec);
+    let code = spec
+        .as_ref()
+        .and_then(CodeSettings::of)
+        .cloned()
+        .unwrap_or_default();
+    let changes = code
+        .settings
+        .into_iter()
+        .map(|(name, setting)| (name, setting.change));
+    if !written.forget_changes_after(code.changes, &changes.collect()) {
+        return None;
+    }
+    serde_json::to_vec(&written).ok().map(Bytes::from)
 }
 
 /// Returns the highest tenant in the records since the end of the catalog. The flows of a lost tenant may have been deleted.
-fn last_tenant_in_journal(catalog: &StateStore, state: &StateStore) -> u32 {
-    let fence = catalog.get(&key::start(PartitionId::CATALOG, Table::Fence).freeze());
-    let fence = fence.ok().flatten().and_then(|row| Fence::decode(&row));
-    let ended_at = fence.unwrap_or_default().time;
+fn last_tenant_in_journal(state: &StateStore, ended_at: Timestamp) -> u32 {
     let (from, mut to) = prefix_range(&key::prefix(state.group(), Table::Journal));
     let mut tenant = 0;
     // The installation of the copy has verified its checksums.
     while let Ok(page) = state.scan(&from, &to, PAGE, true)
         && let Some((oldest, _)) = page.last()
     {
-        to = oldest.to_vec().into();
+        to = oldest.to_vec();
         for (_, row) in page {
             let record = JournalEntry::from_bytes(row);
             match record.and_then(|entry| JournalRecord::from_bytes(entry.record)) {
@@ -92,21 +146,71 @@ fn last_tenant_in_journal(catalog: &StateStore, state: &StateStore) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_rows::{journal::journal_key, table::armed_flow_key};
+    use tempfile::TempDir;
+    use tidemill_rows::{
+        Key,
+        journal::journal_key,
+        table::{armed_flow_key, node_state_key},
+    };
     use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
     use tidemill_types::{NodeId, TenantId};
 
     use super::*;
 
-    #[test]
-    fn number_of_a_lost_tenant_is_not_used_again() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn open(folder: &TempDir) -> NodeStore {
         let options = StoreOptions {
             reserve_bytes: 0,
             ..StoreOptions::default()
         };
         let identity = StoreIdentity::new("test", NodeId(1));
-        let store = NodeStore::open(folder.path(), &identity, options).expect("a store");
+        NodeStore::open(folder.path(), &identity, options).expect("a store")
+    }
+
+    #[test]
+    fn partition_keeps_its_cursor_and_gets_the_owners_of_the_catalog() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = open(&folder);
+        let [catalog, state] = [0, 1].map(|id| store.state(PartitionId(id)).expect("a state"));
+        let put = |store: &StateStore, key, value| {
+            store
+                .write(&[Mutation::Put { key, value }])
+                .expect("written");
+        };
+        let flow = FlowId::new(0, PartitionId(1), 0);
+        let deployment = DeploymentRow {
+            flow,
+            ..DeploymentRow::default()
+        };
+        put(&catalog, deployment_key(flow), deployment.to_bytes());
+        let known = FlowRow {
+            name: "orders".into(),
+            ..FlowRow::default()
+        };
+        put(&catalog, flow_key(flow), known.to_bytes());
+        let mut armed = ArmedFlowRow::default();
+        (armed.owners.is_private, armed.owners.revision) = (true, 1);
+        put(&state, armed_flow_key(flow), armed.to_bytes());
+        let cursor = |change: u64| {
+            let text = format!(r#"{{"settings":{{"cursor":{{"change":{change},"value":101}}}}}}"#);
+            NodeStateRow {
+                state: text.into(),
+                ..NodeStateRow::default()
+            }
+            .to_bytes()
+        };
+        put(&state, node_state_key(flow, "code"), cursor(2));
+
+        follow_catalog(&catalog, &state).expect("followed");
+        let read = |key: Key| state.get(&key).expect("read").expect("a row");
+        assert_eq!(read(node_state_key(flow, "code")), cursor(0));
+        let armed = ArmedFlowRow::from_bytes(read(armed_flow_key(flow))).expect("a flow");
+        assert_eq!(armed.owners, known.owners);
+    }
+
+    #[test]
+    fn number_of_a_lost_tenant_is_not_used_again() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = open(&folder);
         let [catalog, state] = [0, 1].map(|id| store.state(PartitionId(id)).expect("a state"));
         let last_after = |key, value| {
             state
