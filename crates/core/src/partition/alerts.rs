@@ -74,6 +74,7 @@ impl Alerts {
         if live.any(|node| node.waits() && !matches!(node.wait, Some(Wait::DurationMs(..LONG_MS))))
         {
             execution.row.has_told_of_dead = true;
+            execution.row.has_told_of_doubt = execution.step_that_may_have_acted().is_some();
             self.note_end(id, execution);
         }
     }

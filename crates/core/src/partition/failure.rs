@@ -8,6 +8,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     ExecutionId, StepId, Timestamp,
+    error::may_have_acted,
     limits::{
         ATTEMPT_MESSAGE_BYTES_MAX, ATTEMPTS_KEPT_MAX, ERROR_CODE_BYTES_MAX,
         ERROR_DETAILS_BYTES_MAX, ERROR_MESSAGE_BYTES_MAX,
@@ -105,6 +106,11 @@ impl Partition {
         self.count_failure(id.execution, FlowFailure::Step);
         let now = self.writes.now();
         let code = error.code.clone();
+        let row = &mut self.executions[id.execution].row;
+        if !row.has_told_of_doubt && may_have_acted(&code) {
+            // The command in the earlier notice would repeat this step without a warning.
+            row.has_told_of_dead = false;
+        }
         self.change_step(id, |step| {
             step.state = StepState::Dead;
             step.ended_at = Some(now);

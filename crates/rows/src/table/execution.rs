@@ -183,6 +183,8 @@ stored! {
         new_items_node: Option<u32> = 41,
         /// Whether alerts have heard of its dead steps while others wait. An older leader may drop it.
         has_told_of_dead: bool = 42,
+        /// Whether they have heard of one that may have done its work.
+        has_told_of_doubt: bool = 46,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
         /// Index of the first flow node that has returned messages together with a new node state, such as a cursor. An older

@@ -470,3 +470,18 @@ fn dead_step_beside_a_long_wait_is_reported_and_can_be_redriven() {
         assert_eq!(bench.state(id), ExecutionState::Succeeded);
     }
 }
+
+#[test]
+fn later_unknown_outcome_beside_a_long_wait_gets_a_notice_of_its_own() {
+    let mut watched = Watched::new(Alert::default());
+    let flow = watched.bench.arm(
+        "{name: slow, multiRoot: true, graph: {nodes: [{id: a, componentId: w, function: f}, {id: b, componentId: w, function: f},
+          {id: c, componentId: wait, function: delay, fields: {duration: 7d}}]}}",
+    );
+    watched.bench.start(flow, json!(1));
+    let tasks = [watched.bench.take().task, watched.bench.take().task];
+    for (task, code) in tasks.into_iter().zip(["NO", "OUTCOME_UNKNOWN"]) {
+        watched.end(task, code);
+        assert_eq!(watched.told(0), [format!("failing {code} 1")]);
+    }
+}
