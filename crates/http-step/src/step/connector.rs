@@ -174,15 +174,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         plan: &ConnectorPlan,
         call: &Call,
     ) -> Result<Reply, Fault> {
-        let may_repeat = plan.is_harmless() || has_table(call);
-        let run = async {
-            let run = connectors.run(component, call);
-            // A late write would undo those of later steps. One that may not be repeated has no successor yet.
-            match may_repeat {
-                true => unless_frozen(run).await,
-                false => Some(run.await),
-            }
-        };
+        // A late write would undo those of later steps, or come after a person has found nothing and has redriven the step.
+        let run = unless_frozen(connectors.run(component, call));
         let reason = tokio::select! {
             // A reply that is already there must win against the stop.
             biased;
@@ -193,7 +186,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             },
             () = self.site.shutdown().cancelled() => "the machine has stopped during the attempt",
         };
-        Err(match may_repeat {
+        Err(match plan.is_harmless() || has_table(call) {
             true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),
             false => Fault::unknown(format!("{reason}. Its work may have taken effect")),
         })
