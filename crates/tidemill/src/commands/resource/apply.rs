@@ -50,7 +50,7 @@ impl Apply {
         require_environment(&client, context, &documents).await?;
         let (mut failed, mut revisions) = (Vec::new(), Revisions::new());
         for document in &documents {
-            let mut notes = Vec::new();
+            let mut notes = document.warnings();
             let result = match apply(&client, document, &mut notes, &mut revisions).await {
                 Ok((true, _)) => "created",
                 Ok((false, true)) => "changed",

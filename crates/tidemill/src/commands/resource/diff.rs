@@ -68,6 +68,9 @@ impl Diff {
         let mut count = gone.len();
         for document in documents {
             let (kind, mut name) = (document.kind(), document.name().to_owned());
+            for warning in document.warnings() {
+                context.output.note(printable(&warning));
+            }
             let mut differences = Vec::new();
             let result = match &document {
                 Document::Flow(flow) if self.starting.start => {

@@ -51,6 +51,26 @@ impl Document {
         }
     }
 
+    /// Returns the warnings of a flow, one line for each. A valid document has no other problems.
+    pub fn warnings(&self) -> Vec<String> {
+        let Self::Flow(flow) = self else {
+            return Vec::new();
+        };
+        let line = |one: flow::Problem| {
+            let (
+                name,
+                flow::Problem {
+                    pointer,
+                    message,
+                    code,
+                    ..
+                },
+            ) = (self.name(), one);
+            format!("warning: {name}: {pointer}: {message} ({code})")
+        };
+        flow::validate(flow).into_iter().map(line).collect()
+    }
+
     /// Returns whether this document needs another one of these, given by kind and name.
     fn needs(&self, others: &BTreeSet<(&'static str, String)>) -> bool {
         let Self::Resource(resource) = self else {
