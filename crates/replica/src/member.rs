@@ -85,7 +85,10 @@ impl Member {
 
     /// Returns the IP address for peers, unless it is a name.
     fn ip(&self) -> Option<IpAddr> {
-        self.peer.parse::<SocketAddr>().ok().map(|peer| peer.ip())
+        self.peer
+            .parse::<SocketAddr>()
+            .ok()
+            .map(|peer| peer.ip().to_canonical())
     }
 
     /// Rejects `0.0.0.0` and `::`. [`Self::check`] accepts them, because a node that begins alone knows no other address.
@@ -179,6 +182,7 @@ mod tests {
         for (stored, id, peer, is_accepted) in [
             ("10.0.0.1:7470", 2, "localhost:7470", false),
             ("10.0.0.1:7470", 2, "[::1]:7470", false),
+            ("10.0.0.1:7470", 2, "[::ffff:127.0.0.1]:7470", false),
             ("10.0.0.1:7470", 2, "node2:7470", true),
             ("10.0.0.1:7470", 1, "localhost:7470", true),
             ("127.0.0.1:7470", 2, "localhost:7471", true),
