@@ -1,7 +1,7 @@
 //! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
 
 use serde_json::Value;
-use tidemill_types::flow::FlowNode;
+use tidemill_types::flow::{FlowNode, Join};
 
 use crate::{Builtin, NodeIndex, PlanEdge, PlanNode, connector::functions, graph::Digraph};
 
@@ -35,13 +35,15 @@ fn writes_to(component: Builtin, node: &FlowNode) -> bool {
     node.component_id == component.component() && node.function == "write"
 }
 
-/// Returns whether a late page could undo the work of the pages after it, or the author has asked for one step at a time.
+/// Returns whether a late page could undo the work of the pages after it or get the wrong place in a list, or the
+/// author has asked for one step at a time.
 fn needs_order(node: &FlowNode) -> bool {
     // The called flow may do any of these things.
     let gets_whole_page =
         node.component_id == Builtin::Subflow.component() && !node.fields.contains_key("each");
     gets_whole_page
         || node.concurrency == Some(1)
+        || node.join == Join::All
         || replaces_one_file(node)
         || (writes_to(Builtin::Sql, node) && node.fields.contains_key("key"))
         || (node.component_id == Builtin::Sql.component() && node.function == "execute")

@@ -186,7 +186,7 @@ fn page_of_a_folder_does_not_block_the_pages_of_its_files() {
 #[test]
 fn pages_keep_their_order_on_the_way_to_a_join_or_a_sub_flow() {
     let call = "componentId: subflow, function: run, fields: {flow: x}";
-    for c in [&format!("{UPSERT}, join: all"), call] {
+    for c in ["componentId: w, function: f, join: all", call] {
         let mut bench = Bench::with_worker(9);
         let flow = bench.arm(&flow_to(c));
         bench.node_worker(2, 1, 9, &[]);
