@@ -100,9 +100,7 @@ impl Partition {
             false => None,
         };
         let facts = facts.filter(|facts| facts.flow == command.flow);
-        if facts
-            .is_some_and(|facts| facts.state.is_ended() && facts.state != ExecutionState::Succeeded)
-        {
+        if facts.is_some_and(|facts| facts.state != ExecutionState::Succeeded) {
             self.check_items_come_again(last, is_confirmed, rows)?;
         }
         if !is_confirmed {

@@ -449,13 +449,13 @@ impl Partition {
                 false => Err(lost()),
             };
             match output {
-                Ok(output) => {
-                    result.has_new_items = output != of_data("null")
-                        && self.executions[id].source_of_new_items().is_some();
-                    result.message = Some(output);
-                }
+                Ok(output) => result.message = Some(output),
                 Err(reason) => result.error = Some(reason),
             }
+            // An output that is too large has items too.
+            result.has_new_items = result.message != Some(of_data("null"))
+                && (self.executions.get(&id))
+                    .is_some_and(|own| own.source_of_new_items().is_some());
         } else if result.has_new_items && self.is_readable(id, rows)? && self.hydrate(id, rows)? {
             result.has_new_items = self.executions[id].source_of_new_items().is_some();
         }

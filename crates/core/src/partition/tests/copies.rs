@@ -248,3 +248,14 @@ fn execution_that_has_moved_a_cursor_is_started_anew_only_after_a_confirmation()
     start_anew(&mut bench, flow, id, "1").expect_err("the item would be lost");
     start_anew(&mut bench, flow, id, "1-sure").expect("a copy");
 }
+
+#[test]
+fn running_execution_with_items_of_new_is_not_started_anew() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(places::FLOW);
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let rows = bench.take();
+    bench.query(&rows, 1);
+    start_anew(&mut bench, flow, id, "1").expect_err("its item could not be redriven");
+}

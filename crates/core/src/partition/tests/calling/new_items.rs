@@ -85,3 +85,18 @@ fn copy_of_a_sub_flow_takes_no_items_from_its_caller() {
         assert_eq!(pair.called.execution(source).error_code, "CALLER_NEEDED");
     }
 }
+
+#[test]
+fn caller_is_not_started_anew_if_the_items_of_its_sub_flow_were_too_large() {
+    let config = PartitionConfig {
+        message_bytes_max: 1_000,
+        ..PartitionConfig::default()
+    };
+    let mut pair = Pair::with_config(&calling("flow: child", ""), places::FLOW, &config);
+    pair.called.node_worker(2, 1, 9, &[]);
+    let caller = pair.start(json!(1));
+    assert!(pair.read_row());
+    pair.finish(&[json!("x".repeat(600)), json!("y".repeat(600))]);
+    assert_eq!(pair.error(caller).code, "SUBFLOW_OUTPUT_TOO_LARGE");
+    start_anew(&mut pair.caller, pair.parent, caller, "1").expect_err("the items are gone");
+}
