@@ -14,7 +14,7 @@ use tidemill_rows::{
     key::after_prefix,
     table::{
         ExecutionRow, ExecutionState, ExecutionTrigger, Message, RequestRow, StepRow,
-        execution_key, message_key, start_request_key, step_key,
+        execution_key, message_key, node_state_key, start_request_key, step_key,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, PartitionId, StepId, limits::COPIES_EXAMINED_MAX};
@@ -32,6 +32,7 @@ use crate::{
 };
 
 const PREFIX: &str = "anew-";
+const CONFIRM: &str = "use `tidemill execution start FLOW --like EXECUTION --request-id anew-EXECUTION-VERSION-sure`, as in docs/repair.md";
 
 /// Returns the copy that makes the leader reject the redrive of an execution. Unlike the leader, it reads only applied rows.
 ///
@@ -103,6 +104,7 @@ impl Partition {
         if facts.is_some_and(|facts| facts.state != ExecutionState::Succeeded) {
             self.check_items_come_again(last, is_confirmed, rows)?;
         }
+        let is_for_caller = facts.is_some_and(|facts| facts.is_for_caller);
         if !is_confirmed {
             self.check_copies(owner, original, rows, |_, state| {
                 matches!(
@@ -110,8 +112,33 @@ impl Partition {
                     None | Some(ExecutionState::Running | ExecutionState::Succeeded)
                 )
             })?;
+            if is_for_caller {
+                self.check_has_no_state(command.flow, last, rows)?;
+            }
         }
-        Ok(facts.is_some_and(|facts| facts.is_for_caller))
+        Ok(is_for_caller)
+    }
+
+    /// Rejects the copy of a called execution if its flow has a node state. That may be a cursor, and the copy has no caller.
+    fn check_has_no_state(
+        &self,
+        flow: FlowId,
+        id: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let prefix = node_state_key(flow, "");
+        if self
+            .writes
+            .scan(rows, &prefix, &after_prefix(&prefix), 1)?
+            .is_empty()
+        {
+            return Ok(());
+        }
+        let reason = format!(
+            "a copy of {id} returns nothing to its caller, and its flow keeps a place, settings or a state. If that is a cursor, \
+             nobody would get the items: redrive the caller, or start that anew. Otherwise, {CONFIRM}"
+        );
+        Err(Rejection::invalid("request_id", reason).into())
     }
 
     /// Rejects the copy of an execution with items from `new` or from a cursor. It would succeed without them, and forbid their
@@ -135,8 +162,7 @@ impl Partition {
             ),
             (None, Some(node)) => format!(
                 "the node {:?} of {id} has changed its settings or its state. If that is a cursor, a copy would not get the same \
-                 items: redrive the execution. Otherwise, use `tidemill execution start FLOW --like {id} --request-id \
-                 anew-ORIGINAL-VERSION-sure`, as in docs/repair.md",
+                 items: redrive the execution. Otherwise, {CONFIRM}",
                 execution.node(node).id
             ),
             (None, None) => return Ok(()),

@@ -40,3 +40,23 @@ fn closed_execution_does_not_return_what_has_waited_at_its_join() {
     pair.exchange();
     assert_eq!(pair.caller.outputs(id, 0), [json!(null)]);
 }
+
+#[test]
+fn sub_flow_with_a_cursor_is_started_anew_only_after_a_confirmation() {
+    let mut pair = Pair::new(&calling("flow: child", ""), CHILD);
+    pair.start(json!(1));
+    let (task, node_state) = (pair.called.take().task, Some("7".into()));
+    let messages = Vec::new();
+    pair.called.complete(
+        task,
+        Outcome::Success {
+            messages,
+            node_state,
+        },
+    );
+    pair.start(json!(2));
+    pair.fail();
+    let (flow, child) = (pair.names["child"], pair.children()[1]);
+    start_anew(&mut pair.called, flow, child, "1").expect_err("nobody would get the items");
+    start_anew(&mut pair.called, flow, child, "1-sure").expect("a copy");
+}
