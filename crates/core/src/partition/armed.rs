@@ -186,7 +186,8 @@ impl Partition {
                 }
                 .into());
             }
-            if row.owners.revision > owners.revision {
+            // After a rescue, private owners can differ from those with the same revision in the catalog.
+            if (row.owners.revision, row.owners.is_private) > (owners.revision, false) {
                 (owners, name) = (row.owners, row.name);
             }
         }

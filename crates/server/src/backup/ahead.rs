@@ -26,8 +26,8 @@ const CLOCKS_DIFFER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// Number of journal records that are read at once.
 const PAGE: usize = 1_000;
 
-/// Makes sure that no new tenant gets the rows of a lost one, and that the partition has the catalog's owners and accepts its
-/// alerts and settings.
+/// Makes sure that no new tenant gets the rows of a lost one, and that the partition accepts the catalog's next alerts,
+/// owners and settings.
 pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow::Result<()> {
     let partition = state.group();
     let fence = catalog.get(&key::start(PartitionId::CATALOG, Table::Fence).freeze())?;
@@ -46,7 +46,13 @@ pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow
         if let Some((known, name)) = flow_in(catalog, flow)
             && known.owners.revision < armed.owners.revision
         {
-            (armed.owners, armed.name) = (known.owners, name);
+            // Executions since the lost change must not become visible to more people.
+            if armed.owners.is_private {
+                armed.owners.revision = known.owners.revision;
+            } else {
+                armed.owners = known.owners;
+            }
+            armed.name = name;
             let value = armed.to_bytes();
             changes.push(Mutation::Put { key, value });
         }
@@ -167,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_keeps_its_cursor_and_gets_the_owners_of_the_catalog() {
+    fn partition_keeps_its_cursor_and_its_private_executions() {
         let folder = tempfile::tempdir().expect("a folder");
         let store = open(&folder);
         let [catalog, state] = [0, 1].map(|id| store.state(PartitionId(id)).expect("a state"));
@@ -204,7 +210,7 @@ mod tests {
         let read = |key: Key| state.get(&key).expect("read").expect("a row");
         assert_eq!(read(node_state_key(flow, "code")), cursor(0));
         let armed = ArmedFlowRow::from_bytes(read(armed_flow_key(flow))).expect("a flow");
-        assert_eq!(armed.owners, known.owners);
+        assert_eq!((armed.owners.is_private, armed.owners.revision), (true, 0));
     }
 
     #[test]

@@ -116,7 +116,14 @@ async fn repair_flow(
         (Some(mut deployment), _) => {
             let row = flow_of(catalog, flow, &deployment)?;
             match compare(&deployment, armed, row.owners.revision) {
-                Home::Agrees => return Ok(true),
+                Home::Agrees => {
+                    if armed
+                        .is_some_and(|armed| armed.owners.is_private && armed.owners != row.owners)
+                    {
+                        tracing::warn!(flow_id = %flow, "the catalog has lost a change of the flow's owners, and only its executions are still closed: repeat it with `tidemill flow owners`");
+                    }
+                    return Ok(true);
+                }
                 Home::Changes => return Ok(false),
                 Home::IsNewer => {
                     let in_home = armed.map_or(0, |armed| armed.activation);
