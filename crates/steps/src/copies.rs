@@ -1,7 +1,7 @@
 //! Answers a node that copies all partitions for a backup: how far their logs are, and that no flow starts, stops or
 //! calls another one meanwhile.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tidemill_leader::{actor::AskError, checks::CheckResult, peer::PeerCall, route::CallKind};
 use tidemill_proto::peer::v1::{
@@ -9,8 +9,22 @@ use tidemill_proto::peer::v1::{
     GetPositionResponse, HoldCallsRequest, HoldCallsResponse,
 };
 use tidemill_types::{PartitionId, Scope};
+use tokio::time::sleep;
 
 use crate::Node;
+
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+
+/// Waits until this node has applied everything that the catalog had committed before the call.
+pub(crate) async fn catch_up(node: &Arc<Node>) -> Result<(), AskError> {
+    let partition = PartitionId::CATALOG.0.into();
+    let position = GetPositionRequest { partition }.ask_catalog(node).await;
+    let position = position.map_err(|error| AskError::Unavailable(error.message().into()))?;
+    while node.catalog.applied() < position.index {
+        sleep(CATCH_UP_PAUSE).await;
+    }
+    Ok(())
+}
 
 impl PeerCall<Node> for GetPositionRequest {
     const KIND: CallKind = CallKind::Read;

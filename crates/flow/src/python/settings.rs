@@ -56,6 +56,12 @@ impl Written {
         written.is_some_and(|written| written.change == change_of(name, changes))
     }
 
+    /// Returns whether a run has seen a later change than those in `changes`. That also happens after somebody has removed a setting.
+    pub fn is_newer_than(&self, changes: &BTreeMap<String, u64>) -> bool {
+        let mut settings = self.settings.iter();
+        settings.any(|(name, written)| written.change > change_of(name, changes))
+    }
+
     /// Returns the settings for the next run.
     pub fn effective(
         &self,
@@ -171,6 +177,9 @@ mod tests {
             json!({"cursor": 5, "region": "eu", "new": null})
         );
         assert!(written.is_set_by_run("old", &before) && !written.is_set_by_run("region", &before));
+
+        assert!(!written.is_newer_than(&before));
+        assert!(written.is_newer_than(&changes(&[("cursor", 1), ("old", 5)])));
 
         // Somebody changes `region`, which no run has written, and then `cursor`.
         let region = changes(&[("cursor", 3), ("region", 6), ("old", 5)]);

@@ -10,10 +10,8 @@ use futures::future::join_all;
 use tidemill_core::{Partition, Rows, command::CatalogCommand};
 use tidemill_leader::{
     actor::{AskError, PartitionHandle},
-    peer::PeerCall as _,
     rows::{stored, visit},
 };
-use tidemill_proto::peer::v1::GetPositionRequest;
 use tidemill_rows::{
     key::{self, Table},
     table::{ArmedFlowRow, DeploymentRow, FlowStatus, armed_flow_key, deployment_key, flow_of_key},
@@ -21,8 +19,8 @@ use tidemill_rows::{
 use tidemill_types::{FlowId, PartitionId};
 use tokio::{task::yield_now, time::sleep};
 
-use super::{HomeAnswer, PAUSE_MAX, PAUSE_MIN, arm, change_owners, disarm, flow_of, forget};
-use crate::Node;
+use super::{HomeAnswer, PAUSE_MAX, arm, change_owners, disarm, flow_of, forget};
+use crate::{Node, copies::catch_up};
 
 /// Repairs each partition once, as soon as this node leads it.
 pub(super) async fn run(node: Arc<Node>) {
@@ -71,17 +69,6 @@ async fn attempt(
         yield_now().await;
     }
     Ok(left)
-}
-
-/// Waits until this node has applied everything that the catalog had committed before the call.
-async fn catch_up(node: &Arc<Node>) -> Result<(), AskError> {
-    let partition = PartitionId::CATALOG.0.into();
-    let position = GetPositionRequest { partition }.ask_catalog(node).await;
-    let position = position.map_err(|error| AskError::Unavailable(error.message().into()))?;
-    while node.catalog.applied() < position.index {
-        sleep(PAUSE_MIN).await;
-    }
-    Ok(())
 }
 
 /// Returns the flows of a partition that it or the catalog knows.

@@ -1,13 +1,16 @@
 //! Adds the credentials of a connection, and the settings of Python code, to the tasks for a user's worker, just before
 //! it receives them. So they are in no row, and each attempt gets the current ones.
 
+use std::{sync::Arc, time::Duration};
+
 use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
-use tidemill_flow::python;
+use tidemill_flow::python::{self, Written};
 use tidemill_node::config::Config;
 use tidemill_proto::v1::{
     Completion, Rebound, StepError, Task, TaskCredentials, WorkResponse, completion::Outcome,
 };
 use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
+use tokio::time::timeout;
 
 use super::{
     added::added_bytes,
@@ -19,6 +22,7 @@ use super::{
 use crate::{
     Node,
     authentication::{authentication_now, for_worker},
+    copies::catch_up,
     oauth,
 };
 
@@ -28,6 +32,10 @@ const TOKEN_PAUSE_MS: u64 = 2_000;
 const TOKEN_PAUSES_MAX: u32 = 5;
 /// Code of the error for a connection that does not exist.
 const NOT_FOUND: &str = "CONNECTION_NOT_FOUND";
+/// Code of the error for a node that may lack the newest settings of a flow.
+const SETTINGS_OUTDATED: &str = "SETTINGS_OUTDATED";
+/// Maximum time to get them. The other tasks of the worker wait meanwhile.
+const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
 /// The next message for a user's worker.
 pub(super) struct Next {
@@ -41,7 +49,7 @@ pub(super) struct Next {
 }
 
 /// Returns the next message for a user's worker.
-pub(super) async fn next_message(node: &Node, hub: &Hub, session: &Session) -> Option<Next> {
+pub(super) async fn next_message(node: &Arc<Node>, hub: &Hub, session: &Session) -> Option<Next> {
     let News {
         tasks,
         results,
@@ -60,7 +68,7 @@ pub(super) async fn next_message(node: &Node, hub: &Hub, session: &Session) -> O
         let ReceivedTask {
             task, connection, ..
         } = &mut received;
-        if let Err(error) = add_secrets(node, session.tenant, connection, task) {
+        if let Err(error) = add_secrets(node, session.tenant, connection, task).await {
             Box::pin(fail(node, hub, session, *received.task, error)).await;
             continue;
         }
@@ -92,8 +100,8 @@ pub(super) async fn next_message(node: &Node, hub: &Hub, session: &Session) -> O
 }
 
 /// Adds its credentials and its settings to a task. `connection` is empty if it has none.
-fn add_secrets(
-    node: &Node,
+async fn add_secrets(
+    node: &Arc<Node>,
     tenant: TenantId,
     connection: &str,
     task: &mut Task,
@@ -101,7 +109,7 @@ fn add_secrets(
     if !connection.is_empty() {
         task.credentials = credentials(node, tenant, connection, task)?;
     }
-    add_settings(node, tenant, task)
+    add_settings(node, tenant, task).await
 }
 
 /// Returns what a worker needs to use a connection. Returns `None` if there is no such connection: flows from the Open
@@ -151,8 +159,8 @@ fn credentials(
 }
 
 /// Adds the settings of its flow to a task with Python code.
-pub(super) fn add_settings(
-    node: &Node,
+pub(super) async fn add_settings(
+    node: &Arc<Node>,
     tenant: TenantId,
     task: &mut Task,
 ) -> Result<(), CredentialsError> {
@@ -162,7 +170,19 @@ pub(super) fn add_settings(
         return Ok(());
     }
     let flow = task.flow_id.parse().unwrap_or_default();
-    let settings = node.task_settings(tenant, flow)?;
+    let mut settings = node.task_settings(tenant, flow)?;
+    // With older settings, the run would ignore the cursor, and overwrite it with its first value.
+    if Written::read(&task.node_state).is_newer_than(&settings.changes) {
+        let caught_up = Box::pin(timeout(CATCH_UP_MAX, catch_up(node))).await;
+        if !matches!(caught_up, Ok(Ok(()))) {
+            return Err(CredentialsError {
+                code: SETTINGS_OUTDATED,
+                message: "this node may have missed a change of the settings, and does not reach the leader of the catalog".to_owned(),
+                is_retryable: true,
+            });
+        }
+        settings = node.task_settings(tenant, flow)?;
+    }
     if !settings.secrets.is_empty() {
         let what = "the secrets in the flow's settings";
         require_protection(&node.config, "CODE_NOT_PROTECTED", what)?;
@@ -212,7 +232,8 @@ pub(super) async fn fail(
     // The connection has just got its agent, and the leader will send the code there.
     let has_moved = error.code == crate::agents::AT_AGENT && task.component == python::COMPONENT;
     // Workers of other nodes soon get the step.
-    let is_for_others = error.code == UNREADABLE && node.secrets.lacks_key() && !node.is_alone();
+    let is_for_others = error.code == SETTINGS_OUTDATED
+        || (error.code == UNREADABLE && node.secrets.lacks_key() && !node.is_alone());
     let pauses_max = match is_for_others {
         true => REBOUNDS_MAX - 1,
         false => TOKEN_PAUSES_MAX,

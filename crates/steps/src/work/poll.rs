@@ -41,7 +41,7 @@ const RESULTS_WAIT: Duration = Duration::from_secs(8);
 const MARKER_WAIT: Duration = Duration::from_secs(2);
 
 struct Poll<'a> {
-    node: &'a Node,
+    node: &'a Arc<Node>,
     hub: Arc<Hub>,
     connected: Connected,
     answer: PollTasksResponse,
@@ -80,7 +80,7 @@ impl WorkerGateway {
 
 async fn poll(
     hub: &Arc<Hub>,
-    node: &Node,
+    node: &Arc<Node>,
     worker: (&Scope, u64),
     mut request: PollTasksRequest,
     forwarded: impl FnOnce(),

@@ -195,7 +195,7 @@ impl Connected {
 
     async fn read(
         &self,
-        node: &Node,
+        node: &Arc<Node>,
         first: Checked,
         mut inbound: Inbound<WorkRequest>,
     ) -> Result<(), Status> {
@@ -237,7 +237,7 @@ impl Connected {
 
     async fn write(
         &self,
-        node: &Node,
+        node: &Arc<Node>,
         sender: &mpsc::Sender<Message<WorkResponse>>,
     ) -> Result<(), Status> {
         let mut leaving = pin!(self.leave(node));

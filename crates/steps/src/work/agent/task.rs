@@ -202,7 +202,7 @@ impl Line {
         let added = match node.credentials(tenant, connection) {
             Ok(found) if found.connection.agent == self.machine.agent => {
                 match refusal_of_code(&self.machine.agent, &task.environment) {
-                    None => add_settings(node, tenant, &mut task),
+                    None => add_settings(node, tenant, &mut task).await,
                     Some(message) => Err(CredentialsError {
                         code: AT_AGENT,
                         message,
