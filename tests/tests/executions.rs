@@ -163,6 +163,41 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_of_a_running_execution_repeats_finished_work_only_by_its_number() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    let flow = "name: slow
+multiRoot: true
+graph:
+  nodes:
+    - {id: a, componentId: log, function: write}
+    - {id: b, componentId: log, function: write}
+    - {id: map, componentId: transform, function: jsonata, fields: {expression: \"$error('no')\"}}
+    - {id: days, componentId: wait, function: delay, fields: {duration: 7d}}
+  edges: [{source: a, target: b, config: {condition: \"$error('no')\"}}]
+";
+    client.apply_and_start(flow).await?;
+    let (cli, id) = (
+        cluster.cli(),
+        client.start("slow", &json!({})).await?.execution_id,
+    );
+    until("two steps are dead", async || {
+        let found = cli.json(&["execution", "get", &id]).await.ok()?;
+        (found["steps_dead"] == 2).then_some(())
+    })
+    .await?;
+    let said = cli
+        .run(&["execution", "redrive", &id, "--output", "json"])
+        .await?;
+    ensure!(said.error()?["code"] == "MAY_HAVE_ACTED", "{said}");
+    let done = cli
+        .json(&["execution", "redrive", &id, "--step", "0"])
+        .await?;
+    ensure!(done["redriven"] == 1, "{done}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_of_many_executions_leaves_out_steps_whose_edge_has_failed() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;

@@ -6,8 +6,8 @@ mod oldest_first;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use tidemill_sdk::api::{RedriveExecutionRequest, StepRepair};
-use tidemill_types::Timestamp;
+use tidemill_sdk::api::{ExecutionState, GetExecutionRequest, RedriveExecutionRequest, StepRepair};
+use tidemill_types::{Timestamp, error::may_have_acted};
 
 use self::many::Choice;
 pub(super) use self::many::counted;
@@ -112,6 +112,9 @@ impl Redrive {
                 later_pages: self.later_pages,
             });
         } else {
+            if self.steps.is_empty() {
+                check_running(context, &execution_id).await?;
+            }
             (request.execution_id, request.steps) = (execution_id, self.steps);
         }
         let answer = context.send(request).await?;
@@ -125,4 +128,33 @@ impl Redrive {
         let text = format!("{}: {word}, {steps} {done}", run.id);
         context.output.answer(value, text)
     }
+}
+
+/// Rejects the redrive of all dead steps of a running execution if one may have taken effect. It may have died after the
+/// person has looked, or after the notice with this command.
+async fn check_running(context: &Context, id: &str) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let request = GetExecutionRequest {
+        execution_id: id.to_owned(),
+        ..GetExecutionRequest::default()
+    };
+    // The redrive itself reports errors, and its caller may not be allowed to read.
+    let execution = client
+        .send(request)
+        .await
+        .ok()
+        .and_then(|answer| answer.execution);
+    if !execution.is_some_and(|one| one.state() == ExecutionState::Running && one.steps_dead > 1) {
+        return Ok(());
+    }
+    let dead = many::chosen_steps(&client, &Choice::default(), id).await?;
+    let Some((number, code)) = dead.iter().find(|(_, code)| may_have_acted(code)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "nothing was redriven, because step {number} may have taken effect: it has failed with {code}"
+    );
+    Err(Failure::failed("MAY_HAVE_ACTED", message).hint(format!(
+        "Look at `tidemill execution steps {id} --failed`, and name each step that may run again with --step."
+    )))
 }

@@ -40,6 +40,7 @@ const PARALLEL: usize = 16;
 const PAGE: u32 = 200;
 
 /// Chooses what is redriven. `None` means any.
+#[derive(Default)]
 pub(super) struct Choice {
     /// Id or name of the flow. Empty means all flows.
     pub flow: String,
@@ -264,7 +265,7 @@ fn too_many_steps(id: &str, steps: &[u32], unknown: &[String]) -> Option<Redrive
 }
 
 /// Returns the numbers and the error codes of the dead steps that are chosen.
-async fn chosen_steps(
+pub(super) async fn chosen_steps(
     client: &Client,
     choice: &Choice,
     execution_id: &str,
