@@ -287,6 +287,24 @@ async fn deletion_of_the_last_owner_names_the_private_flow() -> Result<()> {
         let said = said.map_err(anyhow::Error::msg)?;
         ensure!(said.contains("marker-flow") == is_last, "{said}");
     }
+    let dora = guarded.user("dora", "tenant-admin").await?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "{name: marker-alert, alert: {start: notify}}")?;
+    let applied = run(
+        &guarded,
+        &dora,
+        &["apply", "-f", &file.path().to_string_lossy()],
+    )
+    .await?;
+    applied.map_err(anyhow::Error::msg)?;
+    let said = run(
+        &guarded,
+        &carl,
+        &["delete", "user", "dora", "--output", "json"],
+    )
+    .await?;
+    let said = said.map_err(anyhow::Error::msg)?;
+    ensure!(said.contains("marker-alert"), "{said}");
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use tidemill_sdk::{
     Client, ErrorKind, Pages,
-    api::{DeleteFlowRequest, DeleteResourceRequest, ListFlowsRequest},
+    api::{DeleteFlowRequest, DeleteResourceRequest, ListFlowsRequest, ListResourcesRequest},
 };
 use tidemill_types::{scope::account_name, text::shell_word};
 
@@ -18,6 +18,9 @@ use crate::{
     failure::Failure,
     table::printable,
 };
+
+/// What happens to the alert of a deleted account.
+const SILENT: &str = "no longer reaches private flows, and tells nobody if its `start` flow is private. An owner must apply it again.";
 
 /// Delete an inactive flow, or a resource that no other one uses. An account is deleted with its tokens.
 #[derive(Args, Debug)]
@@ -68,7 +71,18 @@ impl Delete {
         let result = if deleted { "deleted" } else { "did not exist" };
         let mut value = json!({ "kind": kind, "name": name, "deleted": deleted });
         let mut notes = Vec::new();
-        if deleted && account_name(&kind, &name).is_some() {
+        if let Some(account) = account_name(&kind, &name).filter(|_| deleted) {
+            let alerts = alerts_of(&client, &account).await;
+            notes.extend(match &alerts {
+                Ok(alerts) => alerts
+                    .iter()
+                    .map(|alert| format!("Warning: the alert {alert} {SILENT}"))
+                    .collect(),
+                Err(_) => vec![format!(
+                    "Each alert that this account has changed last {SILENT}"
+                )],
+            });
+            value["alerts_of_account"] = json!(alerts.ok());
             // The account is gone, so a failure of this search must not fail the command.
             match flows_without_owner(&client).await {
                 Ok(flows) => {
@@ -94,6 +108,19 @@ impl Delete {
         }
         Ok(())
     }
+}
+
+/// Returns the names of the alerts that an account has changed last.
+async fn alerts_of(client: &Client, account: &str) -> Result<Vec<String>, Failure> {
+    let mut names = Pages::new(0);
+    while let Some(page) = names.next_page() {
+        let (kind, page) = ("alert".to_owned(), Some(page));
+        let mut answer = client.send(ListResourcesRequest { kind, page }).await?;
+        answer.resources.retain(|alert| alert.updated_by == account);
+        let found = answer.resources.into_iter().map(|alert| alert.name);
+        names.add(found.collect(), answer.next_token);
+    }
+    Ok(names.entries)
 }
 
 /// Returns the names of the private flows whose owners are all deleted.
