@@ -253,10 +253,6 @@ impl Partition {
         let (node, first) = (step.node, execution.row.messages);
         if let Some(state) = node_state {
             self.put_node_state(id.execution, node, state);
-            let execution = &mut self.executions[id.execution];
-            if !messages.is_empty() && !execution.leaves_states() {
-                execution.row.cursor_node.get_or_insert(node);
-            }
         }
         let outputs = messages.len() as u32;
         for (message, _) in messages {

@@ -216,9 +216,13 @@ impl Partition {
 
     /// Stores a new state of a flow node. Later steps of the same flow node receive it.
     pub(super) fn put_node_state(&mut self, by: ExecutionId, node: u32, state: Bytes) {
-        let execution = &self.executions[by];
+        let execution = &mut self.executions[by];
         if execution.leaves_states() {
             return;
+        }
+        // The place of `new` has an exact check.
+        if !execution.node(node).keeps_place {
+            execution.row.cursor_node.get_or_insert(node);
         }
         let (flow, node) = (execution.row.flow, execution.node(node).id.clone());
         let row = NodeStateRow {

@@ -187,8 +187,7 @@ stored! {
         has_told_of_doubt: bool = 46,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
-        /// Index of the first flow node that has returned messages together with a new node state, such as a cursor. An older
-        /// leader may drop it.
+        /// Index of the first flow node that has changed its node state, which may be a cursor. An older leader may drop it.
         cursor_node: Option<u32> = 44,
         /// Number of steps that wait for an answer, after their attempt.
         awaiting_answer: u32 = 45,
