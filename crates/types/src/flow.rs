@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 pub use crate::duration::{DurationError, FlowDuration};
+use crate::schedule::ScheduleSpec;
 pub use concurrency::{Concurrency, Overlap};
 pub use graph::{Edge, EdgeConfig, FlowNode, Graph, Join, LoopLimit, On, Retry};
 pub use headers::{ANSWER_HEADERS, ANSWER_PREFIXES, RESERVED_HEADERS, is_answer_header};
@@ -71,6 +72,14 @@ pub struct FlowDocument {
 }
 
 impl FlowDocument {
+    /// Returns the schedule that fires in an environment, from either of the two places that can have one.
+    #[must_use]
+    pub fn schedule_in(&self, environment: &str) -> Option<ScheduleSpec> {
+        let spec = self.trigger.schedule.clone();
+        let spec = spec.or_else(|| self.cron.clone().map(ScheduleSpec::from_cron));
+        spec.filter(|spec| spec.fires_in(environment))
+    }
+
     /// Returns how the flow handles webhook requests. Returns `None` if it accepts none: with a schedule, with
     /// `webhook: false`, or as a tool without `webhook`.
     ///

@@ -111,13 +111,13 @@ async fn notes(
         check_workers(caller, &new, &flow.environment).await?;
     }
     let mut notes = Vec::new();
-    let schedule = schedule_in(&new, &flow.environment);
+    let schedule = new.schedule_in(&flow.environment);
     let mut schedule_before = None;
     let last = flow.last_active_version;
     if flow.active_version != 0 {
         let old = document(caller, flow, flow.active_version).await?;
         notes = caller.compute(|| Ok(differences(&old, &new))).await?;
-        schedule_before = schedule_in(&old, &flow.environment);
+        schedule_before = old.schedule_in(&flow.environment);
         if schedule.is_some() && schedule_before.is_some() && schedule != schedule_before {
             notes.push("the schedule changes".to_owned());
         }
@@ -126,7 +126,7 @@ async fn notes(
         let old = document(caller, flow, last).await?;
         notes.push(format!("compared with version {last}, which ran last"));
         notes.extend(caller.compute(|| Ok(differences(&old, &new))).await?);
-        if schedule != schedule_in(&old, &flow.environment) {
+        if schedule != old.schedule_in(&flow.environment) {
             notes.push("the schedule changes".to_owned());
         }
     }
@@ -316,13 +316,6 @@ fn listed(names: &[&str]) -> String {
         0 => names.join(", "),
         more => format!("{} and {more} more", names[..NAMED_MAX].join(", ")),
     }
-}
-
-/// Returns the schedule of a document, if it fires in this environment.
-fn schedule_in(document: &FlowDocument, environment: &str) -> Option<ScheduleSpec> {
-    let spec = document.trigger.schedule.clone();
-    let spec = spec.or_else(|| document.cron.clone().map(ScheduleSpec::from_cron));
-    spec.filter(|spec| spec.fires_in(environment))
 }
 
 /// Says when a new schedule fires first.

@@ -1,5 +1,7 @@
 //! Changes restored rows before the node starts, so that the new cluster does not act by itself.
 
+use std::collections::BTreeSet;
+
 use anyhow::Context as _;
 use bytes::Bytes;
 use tidemill_core::resource;
@@ -11,9 +13,9 @@ use tidemill_rows::{
     Key, Mutation, Stored as _,
     key::{self, Table},
     table::{
-        BackfillRow, BackfillState, CallId, CallMessage, ConnectionTokenRow, ScheduleControlRow,
-        ScheduleRow, reference_of_key, resource_of_key, schedule_control_key,
-        tracked_revisions_key,
+        BackfillRow, BackfillState, CallId, CallMessage, ConnectionTokenRow, DeploymentRow,
+        FlowStatus, FlowVersionRow, ScheduleControlRow, ScheduleRow, flow_of_key, flow_version_key,
+        reference_of_key, resource_of_key, schedule_control_key, tracked_revisions_key,
     },
 };
 use tidemill_store::StateStore;
@@ -26,41 +28,52 @@ const FORGOTTEN: &str = "this cluster is a copy, and its tokens belong to the ol
 
 /// Pauses the schedules of a partition, like the leader would do it. `tidemill schedule resume` continues them.
 pub(super) fn pause_schedules(
+    catalog: &StateStore,
     state: &StateStore,
-    partition: PartitionId,
     is_copy: bool,
 ) -> anyhow::Result<()> {
-    let now = clock::now();
-    let mut changes = Vec::new();
+    let (now, partition) = (clock::now(), state.group());
+    let (mut changes, mut flows) = (Vec::new(), scheduled_in(catalog, partition)?);
     for (key, value) in rows(state, partition, Table::Schedule)? {
         let flow = key.get(key.len().saturating_sub(16)..);
         let flow = flow.and_then(|id| id.try_into().ok()).map(FlowId);
-        let flow = flow.context("the key of a schedule is damaged")?;
-        let control = schedule_control_key(flow);
-        let known = state.get(&control)?.map(ScheduleControlRow::from_bytes);
-        let known = known.transpose()?.unwrap_or_default();
-        if known.paused_at.is_some() {
-            continue;
+        flows.insert(flow.context("the key of a schedule is damaged")?);
+        let mut row = ScheduleRow::from_bytes(value)?;
+        row.paused_at.get_or_insert(now);
+        let value = row.to_bytes();
+        changes.push(Mutation::Put { key, value });
+    }
+    for key in flows.into_iter().map(schedule_control_key) {
+        let known = state.get(&key)?.map(ScheduleControlRow::from_bytes);
+        let mut known = known.transpose()?.unwrap_or_default();
+        if known.paused_at.is_none() {
+            known.paused_at = Some(now);
+            known.reason = if is_copy { COPIED } else { PAUSED_BY_RESTORE }.into();
+            let value = known.to_bytes();
+            changes.push(Mutation::Put { key, value });
         }
-        let row = ScheduleRow {
-            paused_at: Some(now),
-            ..ScheduleRow::from_bytes(value)?
-        };
-        let known = ScheduleControlRow {
-            paused_at: Some(now),
-            reason: if is_copy { COPIED } else { PAUSED_BY_RESTORE }.to_owned(),
-            ..known
-        };
-        changes.push(Mutation::Put {
-            key,
-            value: row.to_bytes(),
-        });
-        changes.push(Mutation::Put {
-            key: control,
-            value: known.to_bytes(),
-        });
     }
     Ok(state.write(&changes)?)
+}
+
+/// Returns the flows of a partition that have a running schedule according to the catalog. A rescued partition may get it later.
+fn scheduled_in(catalog: &StateStore, partition: PartitionId) -> anyhow::Result<BTreeSet<FlowId>> {
+    let scheduled = |(key, value): (Key, Bytes)| {
+        let flow = flow_of_key(&key).filter(|flow| flow.partition() == partition)?;
+        // A flow with a damaged row does not start.
+        let row = DeploymentRow::from_bytes(value).ok()?;
+        if !matches!(row.status, FlowStatus::Starting | FlowStatus::Active) {
+            return None;
+        }
+        let version = catalog
+            .get(&flow_version_key(row.flow, row.version))
+            .ok()??;
+        let document = FlowVersionRow::from_bytes(version).ok()?.document;
+        let document = tidemill_flow::parse_value(&serde_json::from_slice(&document).ok()?).ok()?;
+        document.schedule_in(&row.environment).map(|_| flow)
+    };
+    let deployments = rows(catalog, PartitionId::CATALOG, Table::Deployment)?;
+    Ok(deployments.into_iter().filter_map(scheduled).collect())
 }
 
 /// Stops the running backfills of a partition. A pause of their schedule would not hold them.
@@ -148,7 +161,7 @@ pub(super) fn rows(
 #[cfg(test)]
 mod tests {
     use tidemill_proto::v1::{Connection, ConnectionAuth, Resource};
-    use tidemill_rows::table::{connection_token_key, schedule_key};
+    use tidemill_rows::table::{connection_token_key, deployment_key, schedule_key};
     use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
     use tidemill_types::{NodeId, TenantId, Timestamp};
 
@@ -191,9 +204,30 @@ mod tests {
             put(schedule_control_key(flow(2)), paused.to_bytes()),
         ];
         state.write(&rows).expect("written");
-        pause_schedules(&state, partition, false).expect("paused");
+        // The partition lacks the start of this flow.
+        let catalog = store.state(PartitionId::CATALOG).expect("an empty state");
+        let started = DeploymentRow {
+            flow: flow(3),
+            version: 1,
+            status: FlowStatus::Active,
+            ..DeploymentRow::default()
+        };
+        let document =
+            r#"{"trigger": {"schedule": {"every": "1m"}}, "graph": {"nodes": []}}"#.into();
+        let version = FlowVersionRow {
+            document,
+            ..FlowVersionRow::default()
+        };
+        let rows = [
+            put(deployment_key(flow(3)), started.to_bytes()),
+            put(flow_version_key(flow(3), 1), version.to_bytes()),
+        ];
+        catalog.write(&rows).expect("written");
+        pause_schedules(&catalog, &state, false).expect("paused");
 
         let read = |key: Key| state.get(&key).expect("read").expect("a row");
+        let later = ScheduleControlRow::from_bytes(read(schedule_control_key(flow(3))));
+        assert!(later.expect("a row").paused_at.is_some());
         for (number, reason) in [(1, PAUSED_BY_RESTORE), (2, "holidays")] {
             let row = ScheduleRow::from_bytes(read(schedule_key(flow(number)))).expect("a row");
             let control = read(schedule_control_key(flow(number)));

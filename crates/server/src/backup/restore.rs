@@ -240,15 +240,15 @@ impl Restoration {
                     self.old_cluster_ended,
                 )?;
             }
-            let state = store.state(partition)?;
+            let (catalog, state) = (store.state(PartitionId::CATALOG)?, store.state(partition)?);
             if !partition.is_catalog() {
-                follow_catalog(&store.state(PartitionId::CATALOG)?, &state)?;
+                follow_catalog(&catalog, &state)?;
             }
             if let Some(age_ms) = self.keys_age_ms.filter(|_| partition.is_catalog()) {
                 check_idempotency_times(&state, age_ms)?;
             }
             if self.pauses_schedules {
-                quiet::pause_schedules(&state, partition, self.is_copy)?;
+                quiet::pause_schedules(&catalog, &state, self.is_copy)?;
             }
             if self.cancels_running {
                 quiet::stop_backfills(&state, partition)?;
