@@ -186,6 +186,8 @@ graph:
         (found["steps_dead"] == 2).then_some(())
     })
     .await?;
+    let listed = cli.run(&["execution", "list", "slow"]).await?;
+    ensure!(listed.stdout.contains("has 2 dead steps"), "{listed}");
     let said = cli
         .run(&["execution", "redrive", &id, "--output", "json"])
         .await?;

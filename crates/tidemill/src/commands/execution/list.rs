@@ -6,7 +6,7 @@ use tidemill_sdk::{
     api::{Execution, ExecutionState, ListExecutionsRequest},
 };
 
-use super::{filter::Filter, version};
+use super::{filter::Filter, redrive::counted, version};
 use crate::{
     context::Context,
     failure::Failure,
@@ -124,6 +124,9 @@ fn table(executions: &[Execution]) -> Table {
             took(run.started_at.as_ref(), run.ended_at.as_ref()).into(),
             run.steps.to_string().into(),
             match run.steps_waiting {
+                _ if run.state() == ExecutionState::Running && run.steps_dead > 0 => {
+                    format!("has {}", counted(run.steps_dead.into(), "dead step")).into()
+                }
                 0 if run.error_code.is_empty() => run.reason.as_str().into(),
                 0 => format!("{}: {} at {}", run.reason, run.error_code, run.failed_node).into(),
                 1 => "waits for an answer".into(),
