@@ -163,7 +163,7 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redrive_of_a_running_execution_repeats_finished_work_only_by_its_number() -> Result<()> {
+async fn redrive_repeats_finished_work_beside_another_error_only_by_its_number() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;
     let flow = "name: slow
@@ -196,6 +196,15 @@ graph:
         .json(&["execution", "redrive", &id, "--step", "0"])
         .await?;
     ensure!(done["redriven"] == 1, "{done}");
+
+    let ending = flow.replace("slow", "fast").replace("7d", "1ms");
+    client.apply_and_start(&ending).await?;
+    let id = client.start("fast", &json!({})).await?.execution_id;
+    client.wait(&id, Duration::from_secs(30)).await?;
+    let said = cli
+        .run(&["execution", "redrive", &id, "--output", "json"])
+        .await?;
+    ensure!(said.error()?["code"] == "MAY_HAVE_ACTED", "{said}");
     Ok(())
 }
 

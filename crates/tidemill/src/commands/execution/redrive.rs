@@ -6,7 +6,7 @@ mod oldest_first;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use tidemill_sdk::api::{ExecutionState, GetExecutionRequest, RedriveExecutionRequest, StepRepair};
+use tidemill_sdk::api::{GetExecutionRequest, RedriveExecutionRequest, StepRepair};
 use tidemill_types::{Timestamp, error::may_have_acted};
 
 use self::many::Choice;
@@ -113,7 +113,7 @@ impl Redrive {
             });
         } else {
             if self.steps.is_empty() {
-                check_running(context, &execution_id).await?;
+                check_none_hides(context, &execution_id).await?;
             }
             (request.execution_id, request.steps) = (execution_id, self.steps);
         }
@@ -130,9 +130,9 @@ impl Redrive {
     }
 }
 
-/// Rejects the redrive of all dead steps of a running execution if one may have taken effect. It may have died after the
-/// person has looked, or after the notice with this command.
-async fn check_running(context: &Context, id: &str) -> Result<(), Failure> {
+/// Rejects the redrive of all dead steps if only some of them may have taken effect. These may have died after the person has
+/// looked at another one, or after the notice with this command.
+async fn check_none_hides(context: &Context, id: &str) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = GetExecutionRequest {
         execution_id: id.to_owned(),
@@ -144,17 +144,20 @@ async fn check_running(context: &Context, id: &str) -> Result<(), Failure> {
         .await
         .ok()
         .and_then(|answer| answer.execution);
-    if !execution.is_some_and(|one| one.state() == ExecutionState::Running && one.steps_dead > 1) {
+    if execution.is_none_or(|one| one.steps_dead <= 1) {
         return Ok(());
     }
     let dead = many::chosen_steps(&client, &Choice::default(), id).await?;
-    let Some((number, code)) = dead.iter().find(|(_, code)| may_have_acted(code)) else {
+    let (doubtful, safe): (Vec<_>, Vec<_>) =
+        dead.iter().partition(|(_, code)| may_have_acted(code));
+    let Some((number, code)) = doubtful.first().filter(|_| !safe.is_empty()) else {
         return Ok(());
     };
     let message = format!(
         "nothing was redriven, because step {number} may have taken effect: it has failed with {code}"
     );
     Err(Failure::failed("MAY_HAVE_ACTED", message).hint(format!(
-        "Look at `tidemill execution steps {id} --failed`, and name each step that may run again with --step."
+        "Look at `tidemill execution steps {id} --failed`, and name each step that may run again with --step. For many steps \
+         of failed executions, use `tidemill execution redrive --flow FLOW --error CODE`."
     )))
 }
