@@ -22,6 +22,7 @@ pub mod proposer;
 pub mod quarantine;
 pub mod rejection;
 pub mod renewal;
+pub mod rescued;
 pub mod resource;
 mod turns;
 pub mod write_buffer;

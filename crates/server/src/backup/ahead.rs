@@ -3,10 +3,9 @@
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use tidemill_api::{Kind as _, v1::CodeSettings};
-use tidemill_core::resource;
-use tidemill_flow::python::Written;
+use tidemill_core::{rescued::renumbered, resource};
 use tidemill_leader::rows::prefix_range;
+use tidemill_proto::v1::{CodeSettings, resource::Spec};
 use tidemill_rows::{
     Fence, Mutation, Stored as _,
     journal::{JournalEntry, JournalRecord},
@@ -61,8 +60,8 @@ pub(super) fn follow_catalog(catalog: &StateStore, state: &StateStore) -> anyhow
         let row = NodeStateRow::from_bytes(value).ok();
         // In an earlier row, an unknown number belongs to settings that somebody has deleted.
         if let Some(row) = row.filter(|row| row.updated_at >= ended_at)
-            && let Some(state) =
-                flow_of_key(&key).and_then(|flow| renumbered(catalog, flow, &row.state))
+            && let Some(code) = flow_of_key(&key).and_then(|flow| settings_in(catalog, flow))
+            && let Some(state) = renumbered(&row.state, code)
         {
             let value = NodeStateRow { state, ..row }.to_bytes();
             changes.push(Mutation::Put { key, value });
@@ -94,37 +93,16 @@ fn flow_in(catalog: &StateStore, flow: FlowId) -> Option<(FlowRow, String)> {
     Some((row, name))
 }
 
-/// Returns the state of a node with code, if it refers to lost changes of its settings. Such a cursor would fall back to its first
-/// value, and later hide the change that gets the same number.
-fn renumbered(catalog: &StateStore, flow: FlowId, state: &[u8]) -> Option<Bytes> {
-    let mut written = Written::read(state);
-    // The state of a worker could have a similar form.
-    if serde_json::to_vec(&written).ok()? != state {
-        return None;
-    }
+/// Returns the settings of a flow's code, or `None` if the catalog lacks the flow or cannot read them.
+fn settings_in(catalog: &StateStore, flow: FlowId) -> Option<CodeSettings> {
     let (row, name) = flow_in(catalog, flow)?;
-    let kind = CodeSettings::INFO.number;
-    let stored = catalog
-        .get(&resource_key(row.tenant, &ResourceId { kind, name }))
-        .ok()?;
-    let spec = stored
-        .map(resource::from_row)
-        .transpose()
-        .ok()?
-        .and_then(|found| found.spec);
-    let code = spec
-        .as_ref()
-        .and_then(CodeSettings::of)
-        .cloned()
-        .unwrap_or_default();
-    let changes = code
-        .settings
-        .into_iter()
-        .map(|(name, setting)| (name, setting.change));
-    if !written.forget_changes_after(code.changes, &changes.collect()) {
-        return None;
+    let kind = Spec::from(CodeSettings::default()).kind().number;
+    let key = resource_key(row.tenant, &ResourceId { kind, name });
+    let stored = catalog.get(&key).ok()?.map(resource::from_row);
+    match stored.transpose().ok()?.and_then(|found| found.spec) {
+        Some(Spec::Code(code)) => Some(code),
+        _ => Some(CodeSettings::default()),
     }
-    serde_json::to_vec(&written).ok().map(Bytes::from)
 }
 
 /// Returns the highest tenant in the records since the end of the catalog. The flows of a lost tenant may have been deleted.

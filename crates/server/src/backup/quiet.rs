@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use tidemill_core::resource;
+use tidemill_core::{rescued::has_schedule, resource};
 use tidemill_gateway::health::PAUSED_BY_RESTORE;
 use tidemill_leader::rows::prefix_range;
 use tidemill_node::clock;
@@ -69,8 +69,7 @@ fn scheduled_in(catalog: &StateStore, partition: PartitionId) -> anyhow::Result<
             .get(&flow_version_key(row.flow, row.version))
             .ok()??;
         let document = FlowVersionRow::from_bytes(version).ok()?.document;
-        let document = tidemill_flow::parse_value(&serde_json::from_slice(&document).ok()?).ok()?;
-        document.schedule_in(&row.environment).map(|_| flow)
+        has_schedule(&document, &row.environment).then_some(flow)
     };
     let deployments = rows(catalog, PartitionId::CATALOG, Table::Deployment)?;
     Ok(deployments.into_iter().filter_map(scheduled).collect())
