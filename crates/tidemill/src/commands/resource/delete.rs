@@ -19,7 +19,7 @@ use crate::{
     table::printable,
 };
 
-/// What happens to the alert of a deleted account.
+/// The end of the warning about an alert whose account was deleted.
 const SILENT: &str = "no longer reaches private flows, and tells nobody if its `start` flow is private. An owner must apply it again.";
 
 /// Delete an inactive flow, or a resource that no other one uses. An account is deleted with its tokens.

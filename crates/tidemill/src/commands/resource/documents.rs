@@ -57,15 +57,7 @@ impl Document {
             return Vec::new();
         };
         let line = |one: flow::Problem| {
-            let (
-                name,
-                flow::Problem {
-                    pointer,
-                    message,
-                    code,
-                    ..
-                },
-            ) = (self.name(), one);
+            let (name, pointer, message, code) = (self.name(), one.pointer, one.message, one.code);
             format!("warning: {name}: {pointer}: {message} ({code})")
         };
         flow::validate(flow).into_iter().map(line).collect()
