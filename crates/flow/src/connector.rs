@@ -367,6 +367,17 @@ fn check(reader: &mut Reader, object: &Object<'_>, specs: &[Spec], others: &[&st
                     );
                 }
             }
+            Kind::Version => {
+                let key = object.get("key").and_then(Value::as_array);
+                if value.as_str().is_none_or(|name| name.contains("{%")) {
+                    let message = "must be the name of a column, such as changed_at";
+                    reader.error(pointer, code::WRONG_TYPE, message);
+                } else if key.is_none_or(|key| key.contains(value)) {
+                    let message =
+                        "needs `key` with other columns, which finds the row to compare with";
+                    reader.error(pointer, code::INVALID_VALUE, message);
+                }
+            }
             Kind::Fixed { instead } => {
                 if value.to_string().contains("{%") {
                     let message = format!("cannot contain an expression: {instead}");

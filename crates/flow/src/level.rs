@@ -18,8 +18,14 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
     let changes = ["write", "copy", "move", "delete"];
     for (builtin, functions, field, feature) in [
         (
+            Builtin::Sql,
+            &["write"][..],
+            "version",
+            Feature::RowVersions,
+        ),
+        (
             Builtin::Table,
-            &["read"][..],
+            &["read"],
             "ifUnchanged",
             Feature::ReadVersions,
         ),

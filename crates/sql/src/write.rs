@@ -29,6 +29,7 @@ type Row = Map<String, Value>;
 struct Fields {
     table: String,
     key: Option<Vec<String>>,
+    version: Option<String>,
     rows: Value,
 }
 
@@ -36,6 +37,8 @@ struct Write<'a> {
     dialect: Dialect,
     table: String,
     key: &'a [String],
+    /// The column whose value must not go down.
+    version: Option<&'a str>,
     rows: Vec<&'a Row>,
 }
 
@@ -45,6 +48,7 @@ struct Target<'a> {
     quoted: String,
     kind: Kind,
     is_key: bool,
+    is_version: bool,
 }
 
 impl Target<'_> {
@@ -81,6 +85,7 @@ pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fa
         fields.key.as_deref().unwrap_or_default(),
         change::rows(&fields.rows)?,
     );
+    let version = fields.version.as_deref();
     for (index, row) in rows.iter().enumerate() {
         // NULL equals nothing, so each repetition would insert such a row again.
         if let Some(name) = key
@@ -90,6 +95,16 @@ pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fa
             return Err(Fault::field(
                 &format!("rows[{index}]"),
                 format!("has no value for `{name}` of `key`"),
+            ));
+        }
+        if let Some(name) = version
+            && row
+                .get(name)
+                .is_none_or(|value| value.is_null() || value == "")
+        {
+            return Err(Fault::field(
+                &format!("rows[{index}]"),
+                format!("has no value for `{name}` of `version`"),
             ));
         }
         if row.is_empty() {
@@ -110,6 +125,7 @@ pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fa
             dialect,
             table,
             key,
+            version,
             rows,
         },
     )
@@ -132,6 +148,10 @@ impl Change for Write<'_> {
                 .command("SET sql_mode = CONCAT(@@sql_mode, ',NO_AUTO_VALUE_ON_ZERO')")
                 .await?;
         }
+        let version_type = match (self.dialect, self.version) {
+            (Dialect::Postgres, Some(name)) => self.postgres_type(session, name).await?,
+            _ => String::new(),
+        };
         let mut count = 0_u64;
         // Only neighbours share a batch, because a row may refer to an earlier one or replace it.
         for alike in self.rows.chunk_by(same_columns) {
@@ -139,7 +159,10 @@ impl Change for Write<'_> {
             for rows in alike.chunks(BATCH_VALUES.div_ceil(targets.len())) {
                 count = count.saturating_add(match self.dialect {
                     _ if self.key.is_empty() => session.change(self.insert(&targets, rows)).await?,
-                    Dialect::Postgres => self.upsert_postgres(session, &targets, rows).await?,
+                    Dialect::Postgres => {
+                        self.upsert_postgres(session, &targets, &version_type, rows)
+                            .await?
+                    }
                     Dialect::MySql => self.upsert_mysql(session, &targets, rows).await?,
                 });
             }
@@ -172,13 +195,25 @@ impl Write<'_> {
                 .dialect
                 .quote(name)
                 .map_err(|reason| Fault::field("rows", reason))?;
+            let is_version = self.version == Some(name);
+            let is_number = matches!(column.kind, Kind::Integer | Kind::Decimal | Kind::Float);
+            // As a text, 10 would be older than 9.
+            if is_version && (column.is_list || !(is_number || column.kind.is_time())) {
+                return Err(Fault::field(
+                    "version",
+                    "must name a column of times or of numbers",
+                ));
+            }
             targets.push(Target {
                 name,
                 quoted,
                 kind: column.kind,
                 is_key: self.key.contains(name),
+                is_version,
             });
         }
+        // In MySQL, each assignment sees the earlier ones, and all of them must compare the stored version.
+        targets.sort_by_key(|target| target.is_version);
         Ok(targets)
     }
 
@@ -202,6 +237,68 @@ impl Write<'_> {
         statement.push(" WHERE ");
         self.list(&mut statement, keys(targets), row, " AND ", true);
         statement
+    }
+
+    /// Like [`update`](Self::update), but a row with a higher version gets its own values again. So it counts as written,
+    /// and a row that a trigger swallows is still noticed.
+    fn update_unless_newer<'a>(
+        &self,
+        targets: &[Target<'_>],
+        (version, of_type): (&Target<'_>, &str),
+        row: &'a Row,
+    ) -> Bound<'a> {
+        let mut statement = Bound::new(format!("UPDATE {} SET ", self.table));
+        for (index, target) in changed(targets).enumerate() {
+            let (comma, name) = (if index == 0 { "" } else { ", " }, &target.quoted);
+            statement
+                .push(&format!(
+                    "{comma}{name} = CASE WHEN {} > CAST(",
+                    version.quoted
+                ))
+                .bind(self.dialect, version.value(row), version.kind)
+                .push(&format!(" AS {of_type}) THEN {name} ELSE "))
+                .bind(self.dialect, target.value(row), target.kind)
+                .push(" END");
+        }
+        statement.push(" WHERE ");
+        self.list(&mut statement, keys(targets), row, " AND ", true);
+        statement
+    }
+
+    /// Returns the type of a column with its precision. A version must be rounded like the stored one, or a later change in
+    /// the same second could look older.
+    async fn postgres_type(&self, session: &mut Session, column: &str) -> Result<String, Fault> {
+        let (table, column) = (json!(self.table), json!(column));
+        let mut query = Bound::new(
+            "SELECT format_type(atttypid, atttypmod) AS type FROM pg_attribute WHERE attrelid = ",
+        );
+        query
+            .bind(self.dialect, &table, Kind::Text)
+            .push("::text::regclass AND attname = ")
+            .bind(self.dialect, &column, Kind::Text)
+            .push("::text");
+        let found = session.rows(query).await?;
+        // `targets` reports a missing column.
+        let name = found.first().and_then(|row| row["type"].as_str());
+        Ok(name.unwrap_or_default().to_owned())
+    }
+
+    /// Returns the assignment for a row that an INSERT has met. `stored` and `given` name the two values of a column.
+    fn assignment(
+        targets: &[Target<'_>],
+        name: &str,
+        [stored, given]: [fn(&str) -> String; 2],
+    ) -> String {
+        match version(targets) {
+            None => format!("{name} = {}", given(name)),
+            Some(Target { quoted, .. }) => format!(
+                "{name} = CASE WHEN {} > {} THEN {} ELSE {} END",
+                stored(quoted),
+                given(quoted),
+                stored(name),
+                given(name)
+            ),
+        }
     }
 
     /// Appends the values of a row, each with `column = ` in front if `is_named`.
@@ -228,21 +325,27 @@ impl Write<'_> {
         &self,
         session: &mut Session,
         targets: &[Target<'_>],
+        version_type: &str,
         rows: &[&Row],
     ) -> Result<u64, Fault> {
         let (table, all, key) = (&self.table, names(targets.iter()), names(keys(targets)));
         let set = joined(changed(targets), ", ", |name| {
-            format!("{name} = EXCLUDED.{name}")
+            let stored = |name: &str| format!("tidemill_stored.{name}");
+            Self::assignment(targets, name, [stored, |name| format!("EXCLUDED.{name}")])
         });
-        let insert =
-            format!(" RETURNING 1), tidemill_inserted AS (INSERT INTO {table} ({all}) SELECT ");
+        let insert = format!(
+            " RETURNING 1), tidemill_inserted AS (INSERT INTO {table} AS tidemill_stored ({all}) SELECT "
+        );
         let end = format!(
             " WHERE NOT EXISTS (SELECT 1 FROM tidemill_updated) ON CONFLICT ({key}) DO UPDATE SET {set} RETURNING 1) \
              SELECT 1 FROM tidemill_updated UNION ALL SELECT 1 FROM tidemill_inserted"
         );
         let mut statements = Vec::new();
         for row in rows {
-            let mut statement = self.update(targets, row);
+            let mut statement = match version(targets) {
+                None => self.update(targets, row),
+                Some(version) => self.update_unless_newer(targets, (version, version_type), row),
+            };
             statement
                 .sql
                 .to_mut()
@@ -273,12 +376,18 @@ impl Write<'_> {
         let note = format!("@tidemill_other := COALESCE(LENGTH({first}), 0)");
         let mut set = format!("{first} = IF({same}, {first}, IF({note}, {first}, {first}))");
         for Target { quoted, .. } in targets.iter().filter(|target| !target.is_key) {
-            set += &format!(", {quoted} = VALUES({quoted})");
+            set += ", ";
+            set += &Self::assignment(
+                targets,
+                quoted,
+                [str::to_owned, |name| format!("VALUES({name})")],
+            );
         }
         let mut statement = self.insert(targets, rows);
         statement.push(" ON DUPLICATE KEY UPDATE ").push(&set);
         let count = match session.change(statement).await {
-            Err(fault) if fault.details["number"] == NO_DEFAULT => {
+            // An UPDATE could not round the given version like the stored one.
+            Err(fault) if fault.details["number"] == NO_DEFAULT && self.version.is_none() => {
                 return self.upsert_singly(session, targets, rows).await;
             }
             result => result?,
@@ -362,6 +471,10 @@ fn keys<'t>(targets: &'t [Target<'t>]) -> impl Iterator<Item = &'t Target<'t>> {
     targets.iter().filter(|target| target.is_key)
 }
 
+fn version<'t>(targets: &'t [Target<'t>]) -> Option<&'t Target<'t>> {
+    targets.iter().find(|target| target.is_version)
+}
+
 /// Returns the columns that an update sets. It needs at least one, so a row that has only its key sets that.
 fn changed<'t>(targets: &'t [Target<'t>]) -> impl Iterator<Item = &'t Target<'t>> {
     let has_only_keys = targets.iter().all(|target| target.is_key);
@@ -377,7 +490,7 @@ fn names<'t>(targets: impl Iterator<Item = &'t Target<'t>>) -> String {
 fn joined<'t>(
     targets: impl Iterator<Item = &'t Target<'t>>,
     separator: &str,
-    each: fn(&str) -> String,
+    each: impl Fn(&str) -> String,
 ) -> String {
     targets
         .map(|target| each(&target.quoted))

@@ -75,6 +75,8 @@ pub enum Feature {
     ReadVersions = 26,
     /// A `join: all` waits for dead steps, so a failed execution keeps its arrivals. An older leader would lose them in a redrive.
     WholeJoins = 27,
+    /// `write` of `sql` can have `version`. An older node would reject such a flow.
+    RowVersions = 28,
 }
 
 impl Feature {
@@ -98,7 +100,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::WholeJoins.level(),
+        max: Feature::RowVersions.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

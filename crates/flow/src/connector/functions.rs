@@ -49,6 +49,8 @@ pub(super) enum Kind {
     Members,
     /// A list of names, without expressions.
     Columns,
+    /// The name of a column that is not in the field `key`, which must be there.
+    Version,
     /// Any value without expressions. `instead` is the advice for authors who have written one.
     Fixed {
         instead: &'static str,
@@ -156,6 +158,7 @@ const SQL: &[Function] = &[
             ),
             needed("rows", Kind::List, "the rows, such as \"{% $ %}\""),
             option("key", Kind::Columns),
+            option("version", Kind::Version),
         ],
     },
     Function {

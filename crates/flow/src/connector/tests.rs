@@ -210,6 +210,24 @@ fn version_of_a_file_that_is_read_needs_a_newer_level() {
 }
 
 #[test]
+fn version_of_rows_needs_a_key_and_a_newer_level() {
+    let node = "componentId: sql, function: write, connection: a, fields: {table: t, rows: [], key: [id], version: at}";
+    plan(node);
+    let part = crate::newest_part(&document(node));
+    assert_eq!(part.map(|part| part.feature), Some(Feature::RowVersions));
+    for more in [
+        r#""version": "at""#,
+        r#""key": ["at"], "version": "at""#,
+        r#""key": ["id"], "version": ["at"]"#,
+    ] {
+        let fields = format!(r#"{{"table": "t", "rows": [], {more}}}"#);
+        let error =
+            ConnectorPlan::compile(Builtin::Sql, "write", fields.as_bytes()).expect_err(more);
+        assert!(error.message.starts_with("/fields/version"), "{error:?}");
+    }
+}
+
+#[test]
 fn data_inside_a_path_cannot_lead_to_other_files() {
     for (node, fields, name, is_allowed) in [
         (

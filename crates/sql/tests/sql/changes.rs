@@ -176,6 +176,51 @@ pub async fn zero_is_a_key_like_any_other(db: &Database) {
     assert_eq!(db.sql("SELECT id, n FROM counted"), "0\t2");
 }
 
+pub async fn write_keeps_the_row_with_the_higher_version(db: &Database) {
+    db.sql(&format!(
+        "CREATE TABLE copies (id int PRIMARY KEY, at {} NULL, name varchar(9), tags json)",
+        db.pick("timestamptz(0)", "TIMESTAMP")
+    ));
+    db.sql("INSERT INTO copies (id, name) VALUES (2, 'no time')");
+    let write = async |version: &str, rows| {
+        let fields = json!({"table": "copies", "key": ["id"], "version": version, "rows": rows});
+        db.step("write", fields).await
+    };
+    let row = |id: u32, second: &str, name: &str| json!({"at": format!("2026-12-01T10:00:{second}Z"), "id": id, "name": name, "tags": [name]});
+    let names = || db.sql("SELECT name FROM copies ORDER BY id");
+    let rows = json!([
+        row(1, "20", "new"),
+        row(1, "10", "old"),
+        row(2, "10", "first")
+    ]);
+    assert_eq!(write("at", rows).await, Ok(json!({"count": 3})));
+    assert_eq!(
+        write("at", row(1, "19", "redriven")).await,
+        Ok(json!({"count": 1}))
+    );
+    assert_eq!(names(), "new\nfirst");
+    // The column rounds the first time up, beyond the second one.
+    for (second, name) in [("30.6", "rounded"), ("30.8", "later")] {
+        write("at", row(1, second, name)).await.unwrap();
+    }
+    assert_eq!(names(), "later\nfirst");
+    assert_failed(
+        write("name", row(1, "40", "z")).await,
+        "FIELD_INVALID",
+        "times or of numbers",
+    );
+    assert_failed(
+        write("at", json!({"id": 1, "at": ""})).await,
+        "FIELD_INVALID",
+        "`at` of `version`",
+    );
+    assert_failed(
+        write("on", json!({"id": 1, "on": 1})).await,
+        "FIELD_INVALID",
+        "no column `on`",
+    );
+}
+
 pub async fn offset_becomes_utc_in_a_column_without_a_zone(db: &Database) {
     db.sql(&format!(
         "CREATE TABLE moments (at {})",

@@ -20,6 +20,7 @@ async fn reads_and_writes(db: Database) {
     queries::null_is_the_default_only_where_that_does_no_harm(&db).await;
     changes::execute_is_one_transaction(&db).await;
     changes::write_keeps_other_columns_and_rows(&db).await;
+    changes::write_keeps_the_row_with_the_higher_version(&db).await;
     changes::list_is_stored_as_text_but_not_compared_with_one(&db).await;
     changes::zero_is_a_key_like_any_other(&db).await;
     changes::offset_becomes_utc_in_a_column_without_a_zone(&db).await;

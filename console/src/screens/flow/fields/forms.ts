@@ -128,6 +128,7 @@ export const FORMS: Record<string, FormField[]> = {
     field('table', 'Table', 'plain'),
     ROWS,
     field('key', 'Key columns', 'names', 'With them, rows that exist are updated.'),
+    field('version', 'Version column', 'plain', 'Such as changed_at. An older row does not replace a newer one.'),
     ...rare(REPEATS),
     ...ANSWER,
   ],
