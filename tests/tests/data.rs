@@ -343,3 +343,37 @@ async fn postgres_change_is_not_repeated_after_a_cut_commit_or_by_a_redrive() ->
     );
     Ok(())
 }
+
+/// The others could run the step again meanwhile, or a person could redrive it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_reaches_no_leader_gives_up_its_transaction() -> Result<()> {
+    let server = Postgres::start();
+    let mut cluster = start(3).await?;
+    let cli = cluster.cli();
+    connect(&cli, "db", database(&server.url())).await?;
+    let flow = "name: slow
+graph:
+  nodes: [{id: a, componentId: sql, function: execute, connection: db, timeout: 10m, fields: {sql: 'SELECT pg_sleep(500)'}}]";
+    apply(&cli, flow).await?;
+    let started = cli.json(&["execution", "start", "slow"]).await?;
+    let id = started["id"].as_str().context("an id")?;
+    let runs = || {
+        server
+            .sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+            .trim()
+            == "1"
+    };
+    until("the statement runs", async || runs().then_some(())).await?;
+    let shown = cli.json(&["execution", "steps", id]).await?.to_string();
+    let others: Vec<u64> = (1..=3)
+        .filter(|id| !shown.contains(&format!("node-{id}")))
+        .collect();
+    ensure!(others.len() == 2, "{shown}");
+    for id in others {
+        cluster.node_mut(id).kill()?;
+    }
+    until("the statement is cancelled", async || {
+        (!runs()).then_some(())
+    })
+    .await
+}

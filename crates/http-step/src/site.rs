@@ -160,6 +160,11 @@ pub trait ConnectorSite: Site<Transport = Client> {
         None
     }
 
+    /// Returns when the lease of a step may soon end, because it cannot be renewed. The long leases of agents outlast a cut.
+    fn cut_off(&self, _step: &ServedStep) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Finds the [second connection](ServedStep::second_connection) of a step.
     fn reach_second(
         &self,

@@ -21,7 +21,7 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use tidemill_access::secrets::KEYLESS_FOR;
 use tidemill_flow::Builtin;
-use tidemill_http_step::{Attempts, Ended, ServedStep, Unstored, completion};
+use tidemill_http_step::{Attempts, ConnectorSite as _, Ended, ServedStep, Unstored, completion};
 use tidemill_node::clock;
 use tidemill_proto::v1::{CompletionResult, CompletionStatus};
 use tidemill_types::error::is_outcome_unknown;
@@ -41,6 +41,8 @@ use crate::{
 
 /// How often leases are renewed. Most requests end earlier.
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
+/// How long a step goes on while this node reaches no leader of its partition. Half of its lease may be over before.
+const CUT_OFF: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
 /// How long a step waits for this node to catch up with the catalog, and how often it looks.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
@@ -338,6 +340,7 @@ async fn run(
         () = leaves(&steps.node) => None,
         () = steps.node.replica.until_disk_hangs() => None,
         place = steps.places.acquire() => place.ok(),
+        () = steps.cut_off(&step) => None,
     };
     let (ended, sent) = match place {
         Some(_place) => match steps.must_wait(&step).await {

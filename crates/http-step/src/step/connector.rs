@@ -100,7 +100,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         }
         let shown = sent.insert(Sent::of_connector(&step.task, connection, &call.fields));
         let begun = Instant::now();
-        let mut reply = self.call(connectors, component, &plan, &call).await;
+        let mut reply = self.call(connectors, (component, step), &plan, &call).await;
         let is_refused = matches!(&reply, Err(fault) if fault.verdict == Verdict::Expired);
         let mut renewed = None;
         if let (true, Some(found), refused @ 1..) = (is_refused, found, reach.token.number) {
@@ -114,7 +114,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         if let (Some(found), Some(token), Some(endpoint)) = (found, renewed, &mut call.endpoint) {
             endpoint.login =
                 login(S::connection(found).0, &token.authentication).map_err(error_row)?;
-            reply = self.call(connectors, component, &plan, &call).await;
+            reply = self.call(connectors, (component, step), &plan, &call).await;
         }
         shown.took(begun.elapsed());
         let fault = match reply {
@@ -170,7 +170,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
     async fn call(
         &self,
         connectors: &Connectors,
-        component: Builtin,
+        (component, step): (Builtin, &ServedStep),
         plan: &ConnectorPlan,
         call: &Call,
     ) -> Result<Reply, Fault> {
@@ -185,6 +185,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 Err(_) => "the attempt has exceeded the node's timeout",
             },
             () = self.site.shutdown().cancelled() => "the machine has stopped during the attempt",
+            () = self.site.cut_off(step) => "the node was cut off from the cluster during the attempt",
         };
         Err(match plan.is_harmless() || has_table(call) {
             true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),
