@@ -105,6 +105,16 @@ impl Partition {
                 self.fail(id, error("CALLER_NEEDED", reason, true), &actor);
                 CompletionStatus::Accepted
             }
+            Outcome::Success {
+                node_state: Some(_),
+                ..
+            } if self.is_unconfirmed_copy_without_caller(id.execution) => {
+                let reason = "the step has run, but its changed settings or state were not stored. They may be a cursor, and this \
+                              copy of a sub-flow has no caller for the items. The next execution of the caller gets them. If they are \
+                              no cursor, see docs/repair.md";
+                self.note_effect(id);
+                self.refuse(id, reason.to_owned(), &actor)
+            }
             Outcome::Success { .. } | Outcome::Served(ServedOutcome::Page { .. })
                 if self.has_new_state(id, command.state_revision, rows)? =>
             {

@@ -87,7 +87,7 @@ impl Partition {
         if command.trigger != ExecutionTrigger::Manual {
             return Ok(false);
         }
-        let (owner, is_confirmed) = (Owner::of(&command.scope, command.flow), rest.contains('-'));
+        let (owner, is_confirmed) = (Owner::of(&command.scope, command.flow), confirms(rest));
         // The earlier ones were checked when the last copy began.
         let copies = self.copies_of(owner, original, rows).unwrap_or_default();
         let counts = |(copy, _, facts): &&(ExecutionId, Hash, Option<Facts>)| {
@@ -139,6 +139,12 @@ impl Partition {
              nobody would get the items: redrive the caller, or start that anew. Otherwise, {CONFIRM}"
         );
         Err(Rejection::invalid("request_id", reason).into())
+    }
+
+    /// Returns whether an execution must store no node state. [`Self::check_has_no_state`] cannot foresee the first one.
+    pub(super) fn is_unconfirmed_copy_without_caller(&self, id: ExecutionId) -> bool {
+        let row = &self.executions[id].row;
+        row.lacks_caller && parts_of(&row.request_id).is_some_and(|(_, rest)| !confirms(rest))
     }
 
     /// Rejects the copy of an execution with items from `new` or from a cursor. It would succeed without them, and forbid their
@@ -376,6 +382,11 @@ fn original_of(id: ExecutionId, row: &ExecutionRow) -> ExecutionId {
 fn parts_of(request_id: &str) -> Option<(ExecutionId, &str)> {
     let (original, rest) = request_id.strip_prefix(PREFIX)?.split_once('-')?;
     Some((original.parse().ok()?, rest))
+}
+
+/// Returns whether the text after the original in a request id has a part after the version.
+fn confirms(rest: &str) -> bool {
+    rest.contains('-')
 }
 
 fn damaged(damage: impl ToString) -> Rejection {

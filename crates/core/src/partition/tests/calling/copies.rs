@@ -60,3 +60,25 @@ fn sub_flow_with_a_cursor_is_started_anew_only_after_a_confirmation() {
     start_anew(&mut pair.called, flow, child, "1").expect_err("nobody would get the items");
     start_anew(&mut pair.called, flow, child, "1-sure").expect("a copy");
 }
+
+#[test]
+fn copy_of_a_sub_flow_stores_its_first_cursor_only_after_a_confirmation() {
+    for (version, code) in [("1", "INVALID_COMPLETION"), ("1-sure", "")] {
+        let mut pair = Pair::new(&calling("flow: child", ""), CHILD);
+        pair.start(json!(1));
+        pair.fail();
+        let (flow, child) = (pair.names["child"], pair.children()[0]);
+        start_anew(&mut pair.called, flow, child, version).expect("a copy");
+        let (task, messages, node_state) = (pair.called.take().task, Vec::new(), Some("7".into()));
+        pair.called.complete(
+            task,
+            Outcome::Success {
+                messages,
+                node_state,
+            },
+        );
+        assert_eq!(pair.called.execution(task.step.execution).error_code, code);
+        pair.start(json!(2));
+        assert_eq!(pair.called.take().node_state.is_empty(), !code.is_empty());
+    }
+}
