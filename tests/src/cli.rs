@@ -11,6 +11,7 @@ use tokio::{io::AsyncWriteExt as _, process::Command};
 pub struct Cli {
     binary: PathBuf,
     endpoints: Vec<String>,
+    token: Option<String>,
 }
 
 /// The result of a command.
@@ -30,7 +31,20 @@ impl Cli {
     /// Creates a command line client for these endpoints.
     #[must_use]
     pub fn new(binary: PathBuf, endpoints: Vec<String>) -> Self {
-        Self { binary, endpoints }
+        Self {
+            binary,
+            endpoints,
+            token: None,
+        }
+    }
+
+    /// Returns a client that sends this token.
+    #[must_use]
+    pub fn with_token(self, token: &str) -> Self {
+        Self {
+            token: Some(token.to_owned()),
+            ..self
+        }
     }
 
     /// Returns a command that the caller can change and start.
@@ -40,6 +54,7 @@ impl Cli {
         command
             .args(args)
             .env("TIDEMILL_ENDPOINT", self.endpoints.join(","))
+            .envs(self.token.iter().map(|token| ("TIDEMILL_TOKEN", token)))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -207,6 +207,40 @@ async fn developer_cannot_take_a_shared_flow_away_from_others() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_of_an_owner_names_the_alerts_that_lose_the_flow() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.private_flow().await?;
+    let cli = |token: &str| guarded.cluster.cli().with_token(token);
+    let [carl, dora] = [
+        guarded.user("carl", "tenant-admin").await?,
+        guarded.user("dora", "tenant-admin").await?,
+    ]
+    .map(|token| cli(&token));
+    let alert = "{name: tell-carl, alert: {start: notify}}";
+    carl.run_with_input(&["apply", "-f", "-"], alert)
+        .await?
+        .success()?;
+    let owners = [
+        "flow",
+        "owners",
+        "marker-flow",
+        "--add",
+        "user:carl",
+        "--add",
+        "user:dora",
+    ];
+    dora.run(&owners).await?.success()?;
+    for (owner, is_lost) in [("user:ada", false), ("user:carl", true)] {
+        let removed = dora
+            .run(&["flow", "owners", "marker-flow", "--remove", owner])
+            .await?
+            .success()?;
+        ensure!(removed.stderr.contains("tell-carl") == is_lost, "{removed}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn administrator_of_accounts_finds_a_private_flow_and_takes_it_over() -> Result<()> {
     let guarded = Guarded::start().await?;
     let (_, execution) = guarded.private_flow().await?;

@@ -6,7 +6,10 @@ use tidemill_sdk::api::{ChangeFlowOwnersRequest, FlowOwner, GetFlowRequest};
 use tidemill_types::account;
 
 use super::RequestId;
-use crate::{context::Context, failure::Failure, table::printable, views::owners};
+use crate::{
+    commands::resource::delete::alerts_of, context::Context, failure::Failure, table::printable,
+    views::owners,
+};
 
 const TENANT: &str = "tenant";
 
@@ -57,6 +60,7 @@ impl Owners {
             remove,
             request,
         } = self;
+        let removes = !remove.is_empty();
         let found = if add.is_empty() && remove.is_empty() {
             let request = GetFlowRequest { flow: flow.clone() };
             let answer = context.send(request).await?;
@@ -79,7 +83,21 @@ impl Owners {
         let text = printable(&format!("{flow}: {shown}"));
         context
             .output
-            .answer(json!({ "flow": flow, "owners": owners }), text)
+            .answer(json!({ "flow": flow, "owners": owners }), text)?;
+        if removes && !owners.iter().any(|owner| owner == TENANT) {
+            let is_stranger = |account: &str| !owners.iter().any(|owner| owner == account);
+            // The owners are changed, so a failure of this search must not fail the command.
+            let alerts = alerts_of(&context.client().await?, is_stranger)
+                .await
+                .unwrap_or_default();
+            if !alerts.is_empty() {
+                context.output.note(printable(&format!(
+                    "Warning: these alerts can neither watch nor start this flow until one of its owners applies them: {}",
+                    alerts.join(", ")
+                )));
+            }
+        }
+        Ok(())
     }
 }
 

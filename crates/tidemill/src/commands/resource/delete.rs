@@ -72,7 +72,7 @@ impl Delete {
         let mut value = json!({ "kind": kind, "name": name, "deleted": deleted });
         let mut notes = Vec::new();
         if let Some(account) = account_name(&kind, &name).filter(|_| deleted) {
-            let alerts = alerts_of(&client, &account).await;
+            let alerts = alerts_of(&client, |acting| acting == account).await;
             notes.extend(match &alerts {
                 Ok(alerts) => alerts
                     .iter()
@@ -110,13 +110,16 @@ impl Delete {
     }
 }
 
-/// Returns the names of the alerts that an account has changed last.
-async fn alerts_of(client: &Client, account: &str) -> Result<Vec<String>, Failure> {
+/// Returns the names of the alerts that one of these accounts has changed last.
+pub async fn alerts_of(
+    client: &Client,
+    accounts: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, Failure> {
     let mut names = Pages::new(0);
     while let Some(page) = names.next_page() {
         let (kind, page) = ("alert".to_owned(), Some(page));
         let mut answer = client.send(ListResourcesRequest { kind, page }).await?;
-        answer.resources.retain(|alert| alert.updated_by == account);
+        answer.resources.retain(|alert| accounts(&alert.updated_by));
         let found = answer.resources.into_iter().map(|alert| alert.name);
         names.add(found.collect(), answer.next_token);
     }
