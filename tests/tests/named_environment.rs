@@ -1,6 +1,7 @@
 //! A command for one environment does not change another one: docs/environments.md.
 
 use anyhow::{Context as _, Result, ensure};
+use tidemill_sdk::api::DeleteResourceRequest;
 use tidemill_tests::{Cli, Cluster, cli::CliOutput};
 
 const DOCUMENTS: &str = "name: staging
@@ -76,5 +77,33 @@ async fn change_by_id_is_rejected_if_the_option_names_another_environment() -> R
         .await?;
     let stderr = String::from_utf8(output.stderr)?;
     ensure!(output.status.success() && stderr.contains(note), "{stderr}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resource_of_default_can_be_named_with_its_environment() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    let document = "{name: crm, connection: {baseUrl: 'https://crm.example'}}";
+    cli.run_with_input(&["apply", "-f", "-"], document)
+        .await?
+        .success()?;
+    let request = DeleteResourceRequest {
+        kind: "connection".into(),
+        name: "crm@default".into(),
+        ..DeleteResourceRequest::default()
+    };
+    let error = cluster
+        .client()
+        .await?
+        .send(request)
+        .await
+        .err()
+        .context("an error")?;
+    ensure!(error.to_string().contains("@default"), "{error}");
+    let deleted = run(&cli, "delete connection crm@default --environment staging")
+        .await?
+        .success()?;
+    ensure!(deleted.stdout.contains("crm: deleted"), "{deleted}");
     Ok(())
 }

@@ -267,6 +267,16 @@ impl Call for DeleteResourceRequest {
             request: self.clone(),
         };
         let changed = leader.ask(command).await?.changed;
+        // The caller would believe that the resource is gone.
+        if !changed
+            && self.name.ends_with("@default")
+            && declared(&kind(&self.kind)?).in_environment
+        {
+            return Err(invalid(
+                "name",
+                "must not end with @default: names without an environment belong to it",
+            ));
+        }
         enforce_everywhere(&leader.gateway.node).await;
         Ok(DeleteResourceResponse { changed })
     }

@@ -55,7 +55,9 @@ impl Context {
     pub fn resource_name(&self, kind: &str, name: String) -> String {
         let spec = resource::kind(kind).ok();
         if spec.is_some_and(|spec| resource::declared(&spec).in_environment) {
-            environment::by_default(&name, &self.environment)
+            let name = environment::by_default(&name, &self.environment);
+            // The server knows the resources of `default` only by their plain names.
+            name.strip_suffix("@default").unwrap_or(&name).to_owned()
         } else {
             name
         }
