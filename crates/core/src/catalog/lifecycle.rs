@@ -97,12 +97,7 @@ impl Catalog {
             self.add_deployment(scope, found, id, request_id);
             self.begin_start(scope, id, row, wish, request_id, rows)?;
         }
-        Ok(CatalogReply {
-            flow: id,
-            version,
-            created: false,
-            changed,
-        })
+        Ok(reply_of(id, version, changed))
     }
 
     /// Checks that a deployment can start this version. Returns false if it is starting or active already, unless
@@ -260,12 +255,7 @@ impl Catalog {
                 catalog.begin_stopping(id, &mut row, &scope.actor, request_id);
             })?;
         }
-        let reply = CatalogReply {
-            flow: id,
-            version,
-            created: false,
-            changed,
-        };
+        let reply = reply_of(id, version, changed);
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
     }
@@ -288,12 +278,7 @@ impl Catalog {
                 catalog.transition(id, &mut row, kind::FLOW_STARTED, SYSTEM, "");
             })?;
         }
-        Ok(CatalogReply {
-            flow: id,
-            version: row.version,
-            created: false,
-            changed,
-        })
+        Ok(reply_of(id, row.version, changed))
     }
 
     /// Ends a start that the home partition has rejected.
@@ -309,12 +294,7 @@ impl Catalog {
         if changed {
             self.update_uses(id, rows, |catalog| catalog.fail_start(id, &mut row, reason))?;
         }
-        Ok(CatalogReply {
-            flow: id,
-            version: row.version,
-            created: false,
-            changed,
-        })
+        Ok(reply_of(id, row.version, changed))
     }
 
     /// Makes a flow inactive, because its home partition has disarmed it.
@@ -335,12 +315,7 @@ impl Catalog {
                 catalog.transition(id, &mut row, kind::FLOW_STOPPED, SYSTEM, "");
             })?;
         }
-        Ok(CatalogReply {
-            flow: id,
-            version,
-            created: false,
-            changed,
-        })
+        Ok(reply_of(id, version, changed))
     }
 
     /// Repeats the catalog's last start or stop of a flow with a higher activation than `in_home`, which its home partition has from
@@ -375,12 +350,7 @@ impl Catalog {
                 }
             })?;
         }
-        Ok(CatalogReply {
-            flow: id,
-            version: row.version,
-            created: false,
-            changed,
-        })
+        Ok(reply_of(id, row.version, changed))
     }
 
     /// Ends starts whose deadline has passed, as many as fit into one batch. If there are more, `next_due` returns a
@@ -516,5 +486,14 @@ impl Catalog {
             },
         );
         self.effects.push(CatalogEffect::StatusChanged(id));
+    }
+}
+
+const fn reply_of(flow: FlowId, version: u32, changed: bool) -> CatalogReply {
+    CatalogReply {
+        flow,
+        version,
+        created: false,
+        changed,
     }
 }
