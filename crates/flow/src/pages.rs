@@ -72,7 +72,10 @@ pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &
     let backward = Digraph::new(all.len(), edges.map(|(source, target)| (target, source)));
     let leads_to_order = backward.reachable(all.clone().filter(|at| needs_order(&written[*at])));
     let cycles = forward.cyclic_components();
-    for at in all.clone().filter(|at| has_pages(&written[*at])) {
+    for at in all.clone() {
+        if !nodes[at].has_pages {
+            continue;
+        }
         let reached = forward.reachable([at]);
         // In a loop, the next page could wait for a page that waits for it.
         let is_later = |other: usize| {
