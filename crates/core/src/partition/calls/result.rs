@@ -29,7 +29,11 @@ impl Partition {
             return Ok(Ok(self.message(id, reply, rows)?));
         }
         let numbers = in_order_of_pages(execution);
-        self.spend(fuel_of_rows(numbers.len()));
+        self.spend(fuel_of_rows(if numbers.len() > 1 {
+            execution.steps.len()
+        } else {
+            1
+        }));
         match numbers[..] {
             [] => return Ok(Ok(of_data("null"))),
             [only] => return Ok(Ok(self.message(id, only, rows)?)),
