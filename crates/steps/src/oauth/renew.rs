@@ -334,6 +334,8 @@ fn outcome(node: &Node, id: &ConnectionId, asked: Asked) -> (ProviderAnswer, Opt
         }
         Asked::Nothing(problem) => ("no_answer", ProviderAnswer::Nothing { problem }, None),
         Asked::Later(problem, pause) => {
+            // The steps that show this problem run on any node.
+            let problem = format!("{problem} (node {} has asked)", node.config.node_id);
             let after_ms = pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
             let failure = TokenFailure::Later { after_ms };
             ("later", ProviderAnswer::Failed { problem, failure }, None)
