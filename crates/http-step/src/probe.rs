@@ -1,8 +1,7 @@
 //! Sends the test request of a connection, on a node or at an agent.
 
-use http::header::CONTENT_TYPE;
 use tidemill_http::{
-    Answer, Client, Credentials as Authentication, Failure, Request, Rules, Stage,
+    Answer, Client, Credentials as Authentication, Failure, Request, Rules, Stage, is_other_page,
 };
 use tidemill_proto::v1::Connection;
 
@@ -47,19 +46,6 @@ pub async fn send_test(
         return Err(Failure { stage, reason });
     }
     Ok(answer)
-}
-
-/// Returns true if the answer is HTML from another host or path than the request's.
-fn is_other_page(request: &Request, answer: &Answer) -> bool {
-    let (asked, found) = (&request.url, &answer.url);
-    let is_moved = asked.host() != found.host()
-        || asked.path().trim_end_matches('/') != found.path().trim_end_matches('/');
-    let mut kinds = answer.headers.get_all(CONTENT_TYPE).iter();
-    is_moved
-        && kinds.any(|kind| {
-            let kind = kind.to_str().unwrap_or_default();
-            kind.to_ascii_lowercase().contains("html")
-        })
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub use listing::{BadListing, check_listing};
 pub use outcome::{Event, Outcome, Verdict, judge};
 pub use problem::{OUTCOME_UNKNOWN, Problem};
 pub use range::{BadRange, check_range};
-pub use redirect::check_unfollowed;
+pub use redirect::{check_unfollowed, is_other_page};
 pub use request::{Body, Request, Rules};
 pub use socket::Unreachable;
 pub use tls::{Tls, expiry_advice};

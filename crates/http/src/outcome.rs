@@ -5,7 +5,9 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::{Answer, Client, Credentials, Failure, Problem, Request, Rules, Stage, retry_after};
+use crate::{
+    Answer, Client, Credentials, Failure, Problem, Request, Rules, Stage, redirect, retry_after,
+};
 
 /// Pause before a request is sent for which this machine had no room.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
@@ -122,7 +124,11 @@ pub enum Outcome {
 impl Client {
     /// Sends a request once and judges the result. If the server redirects a `POST` to its answer, this gets the answer.
     pub async fn send(&self, request: &Request, credentials: &Credentials) -> Outcome {
-        Outcome::of(request, self.perform(request, credentials, true).await)
+        let answer = self.perform(request, credentials, true).await;
+        Outcome::of(
+            request,
+            answer.and_then(|answer| redirect::unless_stray_page(request, credentials, answer)),
+        )
     }
 }
 

@@ -211,6 +211,51 @@ pub(crate) fn after_effect(
     Err(Failure::new(Stage::Body { status }, reason))
 }
 
+/// Returns true if the answer is HTML from another host or path than the request's.
+#[must_use]
+pub fn is_other_page(request: &Request, answer: &Answer) -> bool {
+    let (asked, found) = (&request.url, &answer.url);
+    let is_moved = asked.host() != found.host()
+        || asked.path().trim_end_matches('/') != found.path().trim_end_matches('/');
+    let mut kinds = answer.headers.get_all(CONTENT_TYPE).iter();
+    is_moved
+        && kinds.any(|kind| {
+            let kind = kind.to_str().unwrap_or_default();
+            kind.to_ascii_lowercase().contains("html")
+        })
+}
+
+/// Rejects a web page at the end of redirects, unless the request may expect one. Login proxies and web frameworks answer an
+/// expired token like this, and have done nothing.
+pub(crate) fn unless_stray_page(
+    request: &Request,
+    credentials: &Credentials,
+    answer: Answer,
+) -> Result<Answer, Failure> {
+    if !answer.is_success() || !is_other_page(request, &answer) {
+        return Ok(answer);
+    }
+    let mut headers = request.headers.iter();
+    let asks_for_page =
+        headers.any(|(name, value)| name.eq_ignore_ascii_case("accept") && value.contains("html"));
+    let is_form = request
+        .body
+        .as_ref()
+        .is_some_and(|body| body.content_type.contains("form-"));
+    let only_reads = matches!(request.method, Method::GET | Method::HEAD);
+    let is_usual = match is_home(&request.url, &answer.url) {
+        true => only_reads || is_form,
+        false => only_reads && matches!(credentials, Credentials::None),
+    };
+    if asks_for_page || is_usual {
+        return Ok(answer);
+    }
+    // The new URL is left out, because it may contain a session.
+    let reason = "the server redirects to a web page, probably to a login: check `auth` of the connection. If the page is \
+                  the right answer, add the header `accept: text/html`";
+    Err(Failure::new(Stage::Sent, reason))
+}
+
 /// Returns true if both URLs have the same scheme, host and port.
 pub(crate) fn is_home(from: &Url, next: &Url) -> bool {
     from.origin() == next.origin()

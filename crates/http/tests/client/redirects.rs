@@ -1,7 +1,7 @@
 //! Which redirects are followed, and what the next server sees.
 
 use secrecy::SecretString;
-use tidemill_http::{Credentials, Method, Outcome, Request};
+use tidemill_http::{Body, Credentials, Method, Outcome, Request};
 
 use crate::{
     client, get, post, problem,
@@ -177,6 +177,48 @@ async fn answer_to_a_post_is_fetched_where_the_server_says_but_without_secrets()
     assert!(seen.starts_with("GET /answers/7 "), "{seen}");
     assert!(seen.contains("x-api-key: t0p"), "{seen}");
     assert!(!seen.contains("pay"), "{seen}");
+}
+
+#[tokio::test]
+async fn web_page_behind_a_redirect_is_no_answer_unless_the_request_may_expect_one() {
+    let page = || answer(200, &["content-type: text/html"], "Please sign in");
+    let other = Server::start([page()]).await;
+    let away = other.url("/signin").to_string();
+    for (method, status, location, kind, expected) in [
+        (Method::POST, 302, &*away, "application/json", "unknown"),
+        (Method::POST, 302, "/signin", "application/json", "unknown"),
+        (Method::PUT, 307, "/signin", "application/json", "retry"),
+        (Method::GET, 302, &away, "", "retry"),
+        (Method::GET, 302, "/report", "", "answered"),
+        (
+            Method::POST,
+            303,
+            "/thanks",
+            "application/x-www-form-urlencoded",
+            "answered",
+        ),
+        (Method::POST, 302, &away, "multipart/form-data", "unknown"),
+    ] {
+        for (accept, expected) in [("application/json", expected), ("text/html", "answered")] {
+            let server = Server::start([
+                answer(status, &[&format!("location: {location}")], ""),
+                page(),
+            ])
+            .await;
+            let mut request = post(&server.url("/orders"));
+            request.method = method.clone();
+            request.headers = vec![("Accept".into(), accept.into())];
+            request.body = request.body.filter(|_| !kind.is_empty()).map(|body| Body {
+                content_type: kind.into(),
+                ..body
+            });
+            assert_eq!(
+                summary(&send(&request).await).0,
+                expected,
+                "{method} {location} {accept}"
+            );
+        }
+    }
 }
 
 #[tokio::test]
