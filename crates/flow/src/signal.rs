@@ -68,3 +68,33 @@ impl Signal {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn key_without_an_expression_gets_a_warning() {
+        for (node, pointer) in [
+            (
+                "wait, function: message, waitFor: {signal: paid, key: KEY}",
+                "/waitFor/key",
+            ),
+            (
+                "signal, function: send, fields: {flow: b, name: paid, key: KEY}",
+                "/fields/key",
+            ),
+        ] {
+            for (key, count) in [("order.id", 1), ("'{% order.id %}'", 0)] {
+                let node = node.replace("KEY", key);
+                let text =
+                    format!("{{name: a, graph: {{nodes: [{{id: a, componentId: {node}}}]}}}}");
+                let problems = crate::validate(&crate::parse(&text).expect("a flow")[0]);
+                assert_eq!(problems.len(), count, "{problems:?}");
+                assert!(
+                    problems
+                        .iter()
+                        .all(|problem| problem.pointer.ends_with(pointer))
+                );
+            }
+        }
+    }
+}

@@ -198,6 +198,19 @@ impl Checker {
                 "has no effect on a wait: use `waitFor.within`, or the `timeout` of the flow";
             self.warning(&child(pointer, "timeout"), code::CONFLICT, message);
         }
+        let sends =
+            (node.component_id == crate::Builtin::Signal.component()).then_some(&node.fields);
+        for (name, fields) in [("waitFor", node.wait_for.as_ref()), ("fields", sends)] {
+            let key = fields.and_then(|fields| fields.get("key")?.as_str());
+            if key.is_some_and(|key| !key.contains("{%")) {
+                let message = "has no expression, so all executions use this text: write \"{% order.id %}\", or leave `key` out";
+                self.warning(
+                    &child(&child(pointer, name), "key"),
+                    code::EXPRESSION,
+                    message,
+                );
+            }
+        }
         if let Some(concurrency) = node.concurrency {
             self.check_range(
                 &child(pointer, "concurrency"),
