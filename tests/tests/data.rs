@@ -1,11 +1,11 @@
 //! Databases, files, mail and alerts, with real nodes and real servers.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use tidemill_test_servers::{Cut, Cutter, MariaDb, Postgres, Smtp, SmtpPort, files::Sshd};
-use tidemill_tests::{Cli, Cluster, until, workspace::root};
+use tidemill_tests::{Cli, Cluster, until, within, workspace::root};
 
 const LOOPBACK: [&str; 1] = ["127.0.0.0/8"];
 
@@ -347,6 +347,7 @@ async fn postgres_change_is_not_repeated_after_a_cut_commit_or_by_a_redrive() ->
 /// The others could run the step again meanwhile, or a person could redrive it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_reaches_no_leader_gives_up_its_transaction() -> Result<()> {
+    const LONG: Duration = Duration::from_secs(90);
     let server = Postgres::start();
     let mut cluster = start(3).await?;
     let cli = cluster.cli();
@@ -369,10 +370,19 @@ graph:
         .filter(|id| !shown.contains(&format!("node-{id}")))
         .collect();
     ensure!(others.len() == 2, "{shown}");
+    let is_long = || {
+        server.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query_start < now() - interval '27 s'").trim() == "1"
+    };
+    within(
+        LONG,
+        "it has outlasted the time for a renewal",
+        async || is_long().then_some(()),
+    )
+    .await?;
     for id in others {
         cluster.node_mut(id).kill()?;
     }
-    until("the statement is cancelled", async || {
+    within(LONG, "the statement is cancelled", async || {
         (!runs()).then_some(())
     })
     .await

@@ -116,6 +116,7 @@ impl Machine {
                 // A machine serves one tenant, and need not know its number.
                 ..ServedTask::default()
             },
+            lease_in_doubt: CancellationToken::new(),
         };
         let here = Here {
             machine: self,

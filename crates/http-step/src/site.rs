@@ -22,6 +22,8 @@ pub struct ServedStep {
     /// Name of the flow node's connection. Empty if it has none.
     pub connection: String,
     pub served: ServedTask,
+    /// Cancelled if the lease may end soon, because no renewal is confirmed. The long leases of agents outlast a cut.
+    pub lease_in_doubt: CancellationToken,
 }
 
 impl ServedStep {
@@ -158,11 +160,6 @@ pub trait ConnectorSite: Site<Transport = Client> {
     /// Returns the data directory of the node, and the bytes that files in these folders must leave free on its disk.
     fn keep_free(&self) -> Option<(PathBuf, u64)> {
         None
-    }
-
-    /// Returns when the lease of a step may soon end, because it cannot be renewed. The long leases of agents outlast a cut.
-    fn cut_off(&self, _step: &ServedStep) -> impl Future<Output = ()> + Send {
-        std::future::pending()
     }
 
     /// Finds the [second connection](ServedStep::second_connection) of a step.

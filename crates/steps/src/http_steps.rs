@@ -12,16 +12,16 @@ mod site;
 mod unfinished;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicU32},
     time::Duration,
 };
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tidemill_access::secrets::KEYLESS_FOR;
 use tidemill_flow::Builtin;
-use tidemill_http_step::{Attempts, ConnectorSite as _, Ended, ServedStep, Unstored, completion};
+use tidemill_http_step::{Attempts, Ended, ServedStep, Unstored, completion};
 use tidemill_node::clock;
 use tidemill_proto::v1::{CompletionResult, CompletionStatus};
 use tidemill_types::error::is_outcome_unknown;
@@ -29,8 +29,9 @@ use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
     task::{AbortHandle, JoinHandle, JoinSet},
-    time::{Instant, interval, sleep, sleep_until, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use self::unfinished::{ABANDONED, UNKNOWN};
 pub use self::{probe::test_connection, unfinished::Unfinished};
@@ -41,8 +42,9 @@ use crate::{
 
 /// How often leases are renewed. Most requests end earlier.
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
-/// How long a step goes on while this node reaches no leader of its partition. Half of its lease may be over before.
-const CUT_OFF: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
+/// A lease is in doubt this long after its last confirmed renewal. The rest is for the way of the grant and for late checks.
+const DOUBT_AFTER: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 * 5 / 6);
+const DOUBT_LOOK: Duration = Duration::from_secs(1);
 /// How long a step waits for this node to catch up with the catalog, and how often it looks.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
@@ -75,6 +77,9 @@ struct Running {
     id: TaskId,
     tenant: TenantId,
     renewed_at: Instant,
+    /// When the step has arrived, or when the last renewal was sent that has reached the leader.
+    confirmed_at: Instant,
+    lease_in_doubt: CancellationToken,
     answers: mpsc::Sender<CompletionResult>,
     task: AbortHandle,
 }
@@ -117,6 +122,7 @@ async fn work(gateway: &WorkerGateway, steps: &Arc<HttpSteps>) {
                     steps: Arc::clone(steps),
                     running: HashMap::new(),
                     tasks: JoinSet::new(),
+                    renewing: FuturesUnordered::new(),
                 };
                 if worker.run().await {
                     return;
@@ -176,6 +182,8 @@ struct Worker {
     running: HashMap<String, Running>,
     /// Dropping the worker ends them.
     tasks: JoinSet<()>,
+    /// Each one ends when renewals have reached their leader, and returns their time and their steps.
+    renewing: FuturesUnordered<BoxFuture<'static, (Instant, Vec<TaskId>)>>,
 }
 
 impl Worker {
@@ -184,6 +192,8 @@ impl Worker {
         let node = Arc::clone(&self.steps.node);
         let inside = Arc::clone(&self.inside);
         let mut renewals = interval(RENEW_EVERY);
+        let mut looks = interval(DOUBT_LOOK);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut intake = self.open();
         let mut is_stopping = false;
         loop {
@@ -200,6 +210,8 @@ impl Worker {
                 received = inside.receive() => self.handle(received),
                 Some(_) = self.tasks.join_next() => {}
                 _ = renewals.tick() => self.renew(),
+                Some((sent_at, ids)) = self.renewing.next() => self.confirm(sent_at, &ids),
+                _ = looks.tick(), if !self.running.is_empty() => self.doubt_old_leases(),
                 () = inside.superseded() => return false,
                 () = self.steps.keyless.notified(), if may_close => {
                     tracing::warn!("other nodes run the http steps now, because this one lacks the key for their secrets");
@@ -279,11 +291,15 @@ impl Worker {
         self.steps.unfinished.begin(id, &step.task);
         let (answers, statuses) = mpsc::channel(ANSWERS);
         let (inside, steps) = (Arc::clone(&self.inside), Arc::clone(&self.steps));
+        let lease_in_doubt = step.lease_in_doubt.clone();
         let task = self.tasks.spawn(run(inside, steps, step, statuses));
+        let now = Instant::now();
         let running = Running {
             id,
             tenant,
-            renewed_at: Instant::now(),
+            renewed_at: now,
+            confirmed_at: now,
+            lease_in_doubt,
             answers,
             task,
         };
@@ -293,24 +309,55 @@ impl Worker {
     /// Renews the leases of steps that have been running for a while.
     fn renew(&mut self) {
         let now = Instant::now();
-        let mut due = Vec::new();
+        let mut due = BTreeMap::<_, Vec<_>>::new();
         for running in self.running.values_mut() {
             // Half of the interval, so that each lease is renewed before two thirds of it are over.
             if now - running.renewed_at >= RENEW_EVERY / 2 {
                 running.renewed_at = now;
-                due.push((running.tenant, running.id));
+                let partition = running.id.step.execution.partition();
+                due.entry(partition)
+                    .or_default()
+                    .push((running.tenant, running.id));
             }
         }
-        if due.is_empty() {
-            return;
+        // Each partition on its own, because one without a leader may have no room for renewals.
+        for (partition, steps) in due {
+            let inside = Arc::clone(&self.inside);
+            self.renewing.push(Box::pin(async move {
+                for (tenant, id) in &steps {
+                    inside.renew(*tenant, *id).await;
+                }
+                // To know a leader proves nothing: this node may hear it without reaching it.
+                let is_confirmed = timeout(DOUBT_AFTER, inside.round_trip(partition))
+                    .await
+                    .is_ok();
+                (
+                    now,
+                    steps
+                        .into_iter()
+                        .filter(|_| is_confirmed)
+                        .map(|(_, id)| id)
+                        .collect(),
+                )
+            }));
         }
-        let inside = Arc::clone(&self.inside);
-        // In the background, because a partition without a leader may have no room for renewals.
-        self.tasks.spawn(async move {
-            for (tenant, id) in due {
-                inside.renew(tenant, id).await;
+    }
+
+    fn confirm(&mut self, sent_at: Instant, ids: &[TaskId]) {
+        for id in ids {
+            if let Some(running) = self.running.get_mut(&id.to_string()) {
+                running.confirmed_at = running.confirmed_at.max(sent_at);
             }
-        });
+        }
+    }
+
+    /// Tells the steps whose leases may end soon. Another node or a person could then do their work again.
+    fn doubt_old_leases(&self) {
+        for running in self.running.values() {
+            if running.confirmed_at.elapsed() >= DOUBT_AFTER {
+                running.lease_in_doubt.cancel();
+            }
+        }
     }
 }
 
@@ -339,8 +386,8 @@ async fn run(
         biased;
         () = leaves(&steps.node) => None,
         () = steps.node.replica.until_disk_hangs() => None,
+        () = step.lease_in_doubt.cancelled() => None,
         place = steps.places.acquire() => place.ok(),
-        () = steps.cut_off(&step) => None,
     };
     let (ended, sent) = match place {
         Some(_place) => match steps.must_wait(&step).await {

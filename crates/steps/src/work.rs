@@ -39,6 +39,7 @@ mod window;
 mod withhold;
 
 pub use self::sink::PartitionSink;
+pub(crate) use self::translate::NO_SPACE;
 pub use self::{
     agent::AgentStream,
     changes::Changes,
@@ -46,7 +47,6 @@ pub use self::{
     inside::{Inside, Received},
     stream::{WorkerGateway, Working},
 };
-pub(crate) use self::{cut_off::cut_off, translate::NO_SPACE};
 use std::time::Duration;
 
 use crate::Node;

@@ -105,6 +105,7 @@ fn step(grant: &TaskGrant) -> ServedStep {
             unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
             key_seed: served.key_seed,
         },
+        lease_in_doubt: CancellationToken::new(),
     }
 }
 

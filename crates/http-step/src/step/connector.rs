@@ -185,7 +185,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 Err(_) => "the attempt has exceeded the node's timeout",
             },
             () = self.site.shutdown().cancelled() => "the machine has stopped during the attempt",
-            () = self.site.cut_off(step) => "the node was cut off from the cluster during the attempt",
+            () = step.lease_in_doubt.cancelled() => "the node was cut off from the cluster during the attempt",
         };
         Err(match plan.is_harmless() || has_table(call) {
             true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),

@@ -74,6 +74,7 @@ fn step_of(served: ServedTask) -> ServedStep {
         task: tidemill_proto::v1::Task::default(),
         connection: "shop".into(),
         served,
+        lease_in_doubt: tokio_util::sync::CancellationToken::new(),
     }
 }
 

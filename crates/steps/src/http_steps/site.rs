@@ -15,13 +15,12 @@ use tidemill_types::{TenantId, Timestamp, environment::qualified};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{CUT_OFF, HttpSteps};
+use super::HttpSteps;
 use crate::{
     agents::{MOVED_PAUSE, apart},
     authentication::{authentication, unusable},
     http_client::client,
     oauth::MISSING,
-    work::cut_off,
 };
 
 impl Site for HttpSteps {
@@ -107,10 +106,6 @@ impl ConnectorSite for HttpSteps {
         // With less, running executions begin to wait.
         let bytes = config.reserve_bytes.saturating_mul(2);
         Some((config.data_dir.clone(), bytes))
-    }
-
-    async fn cut_off(&self, step: &ServedStep) {
-        cut_off(&self.node, step.id.step.execution.partition(), CUT_OFF).await;
     }
 
     async fn reach_second(

@@ -26,9 +26,18 @@ pub(super) struct CutOff(Notify);
 impl CutOff {
     /// Gives the signal again and again while a partition has no leader. Runs until it is dropped.
     pub async fn watch(&self, node: &Node) {
+        let wait = LEADERLESS_MIN.max(node.config.election_max * ELECTIONS);
         loop {
             let ids = (1..=node.partition_count()).map(PartitionId);
-            select_all(ids.map(|id| Box::pin(cut_off(node, id, LEADERLESS_MIN)))).await;
+            let cut_off = |id| async move {
+                stays_leaderless(node, id, wait).await;
+                // No other node is better then, and the workers have steps of the other partitions to do.
+                while node.replica.is_down(id) {
+                    sleep(PAUSE).await;
+                    stays_leaderless(node, id, wait).await;
+                }
+            };
+            select_all(ids.map(|id| Box::pin(cut_off(id)))).await;
             self.0.notify_waiters();
             sleep(PAUSE).await;
         }
@@ -38,17 +47,6 @@ impl CutOff {
     pub async fn next(&self) -> AskError {
         self.0.notified().await;
         AskError::Unavailable("this node reaches no leader of a partition: use another node".into())
-    }
-}
-
-/// Returns when this node has reached no leader of a partition for at least this time, and for longer than a failover takes.
-pub(crate) async fn cut_off(node: &Node, id: PartitionId, least: Duration) {
-    let wait = least.max(node.config.election_max * ELECTIONS);
-    stays_leaderless(node, id, wait).await;
-    // No other node is better then, and no lease ends.
-    while node.replica.is_down(id) {
-        sleep(PAUSE).await;
-        stays_leaderless(node, id, wait).await;
     }
 }
 

@@ -150,7 +150,7 @@ impl Inside {
     pub async fn all_arrived(&self, node: &Node) {
         let partitions = (1..=node.partition_count()).map(async |id| {
             tokio::select! {
-                () = self.arrived_from(usize::from(id) - 1) => {}
+                () = self.round_trip(PartitionId(id)) => {}
                 () = stays_leaderless(node, PartitionId(id), LEADERLESS_WAIT) => {}
             }
         });
@@ -166,11 +166,15 @@ impl Inside {
         }
     }
 
-    async fn arrived_from(&self, partition: usize) {
+    /// Waits until the leader of a partition has answered a marker. Poll it in the same task as [`receive`](Self::receive).
+    pub async fn round_trip(&self, partition: PartitionId) {
         loop {
             let (sender, answer) = oneshot::channel();
             let session = &self.connected.session;
-            let marker = self.hub.send_marker(session, partition).await;
+            let marker = self
+                .hub
+                .send_marker(session, usize::from(partition.0) - 1)
+                .await;
             self.markers().insert(marker, sender);
             // Steps may have been lost with the former leader. Only this process can tell the next one that they have
             // not arrived, so the marker is sent again, behind that report.
@@ -203,5 +207,6 @@ fn step(received: ReceivedTask) -> Option<ServedStep> {
         task: *task,
         connection,
         served: served.unwrap_or_default(),
+        lease_in_doubt: tokio_util::sync::CancellationToken::new(),
     })
 }
