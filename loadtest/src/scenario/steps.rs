@@ -101,6 +101,8 @@ async fn accept(
         stage.measure(warm, short.shape(), &short).await?;
     }
     let before = stage.requests.acknowledged();
+    // The measurement reads its first numbers while the load runs, so some executions may have ended by then.
+    let ended_before = Usage::of(&stage.servers).await?.ended;
     let start = starts(stage, options, Mode::Accept, message).await?;
     let duration = options.duration;
     let begun = Instant::now();
@@ -118,7 +120,7 @@ async fn accept(
         .answered()?;
     let accepted = (stage.requests.acknowledged() - before) as f64;
     let stopped = Instant::now();
-    let drained = drained(stage, measured.used.0.ended + accepted).await?;
+    let drained = drained(stage, ended_before + accepted).await?;
     let drain = stopped.elapsed();
     let whole_seconds = begun.elapsed().as_secs_f64();
     let ended_meanwhile = measured.used.1.ended - measured.used.0.ended;
