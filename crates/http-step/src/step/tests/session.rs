@@ -20,12 +20,15 @@ struct Api {
     /// The body of an answer with the status 200 and the type of JSON. By default, the answer links to itself.
     body: Option<&'static [u8]>,
     calls: Mutex<Vec<&'static str>>,
+    /// The idempotency key of the last request.
+    key: Mutex<Option<String>>,
     running: CancellationToken,
 }
 
 impl Transport for Api {
     async fn send(&self, request: &Request, _: &Authentication) -> Outcome {
         self.calls.lock().unwrap().push("send");
+        *self.key.lock().unwrap() = request.idempotency.clone().map(|(_, key)| key);
         if self.answers_at_stop {
             self.running.cancelled().await;
         }
@@ -188,6 +191,24 @@ async fn pause_that_is_too_long_does_not_hide_that_the_request_may_have_taken_ef
     step.task.fields = r#"{"method": "POST"}"#.into();
     let (ended, _) = Attempts::default().run(&api, &mut step).await;
     assert!(matches!(ended, Ended::Failed(error) if error.code == OUTCOME_UNKNOWN));
+}
+
+#[tokio::test]
+async fn key_that_a_node_sets_wins_over_that_of_its_step() {
+    for (own, expected) in [("order-7", "order-7"), ("", "of-step")] {
+        let api = Arc::new(Api {
+            status: 200,
+            idempotency_header: "Idempotency-Key",
+            ..Api::default()
+        });
+        let mut step = step_of(ServedTask::default());
+        step.task.idempotency_key = "of-step".into();
+        step.task.fields = json!({"method": "POST", "headers": {"idempotency-key": own}})
+            .to_string()
+            .into();
+        Attempts::default().run(&api, &mut step).await;
+        assert_eq!(api.key.lock().unwrap().as_deref(), Some(expected));
+    }
 }
 
 #[tokio::test]
