@@ -15,6 +15,21 @@ pub struct NewPart {
 
 /// Returns the part of a document that needs the highest level, if any needs one.
 pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
+    for (at, node) in doc.graph.nodes.iter().enumerate() {
+        let next = node
+            .fields
+            .get("pages")
+            .and_then(|pages| pages["next"].as_str());
+        if node.component_id == Builtin::Http.component()
+            && next.is_some_and(|next| next.contains("$page"))
+        {
+            let (pointer, feature) = (
+                format!("/graph/nodes/{at}/fields/pages/next"),
+                Feature::PageNumbers,
+            );
+            return Some(NewPart { pointer, feature });
+        }
+    }
     let changes = ["write", "copy", "move", "delete"];
     for (builtin, functions, field, feature) in [
         (

@@ -77,6 +77,8 @@ pub enum Feature {
     WholeJoins = 27,
     /// `write` of `sql` can have `version`. An older node would reject such a flow.
     RowVersions = 28,
+    /// `pages.next` of `http` can read `$page`. An older node would reject such a flow.
+    PageNumbers = 29,
 }
 
 impl Feature {
@@ -100,7 +102,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::RowVersions.level(),
+        max: Feature::PageNumbers.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

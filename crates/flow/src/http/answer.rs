@@ -71,17 +71,18 @@ fn read(
             });
         }
     }
-    let next = match &fields.pages {
-        None => None,
-        Some(pages) => next_page(fields, pages, input, &mut scope)
-            .map_err(|error| error.below("next").below("pages"))?,
-    };
     let items = match fields.pages.as_ref().and_then(|pages| pages.items.as_ref()) {
         None => None,
         Some(items) => {
             let items = scope.evaluate(items).and_then(list);
             Some(items.map_err(|error| error.below("items").below("pages"))?)
         }
+    };
+    let has_items = items.as_ref().is_some_and(|items| !items.is_empty());
+    let next = match &fields.pages {
+        None => None,
+        Some(pages) => next_page(fields, pages, input, has_items, &mut scope)
+            .map_err(|error| error.below("next").below("pages"))?,
     };
     let mut messages = Vec::new();
     match (items, &fields.output) {
@@ -184,8 +185,11 @@ fn next_page(
     fields: &Fields,
     pages: &Pages,
     input: &HttpInput<'_>,
+    has_items: bool,
     scope: &mut Scope<'_>,
 ) -> Result<Option<Value>, Invalid> {
+    let place = Place::of(input);
+    scope.page = Some(place.page.into());
     let next = match scope.evaluate(&pages.next)? {
         None | Some(Value::Null | Value::Bool(false)) => return Ok(None),
         Some(Value::String(url)) if url.trim().is_empty() => return Ok(None),
@@ -196,7 +200,13 @@ fn next_page(
             ));
         }
     };
-    let place = Place::of(input);
+    // A scroll API keeps its cursor while it has more, and a wrong count of pages stays at 2. Both would lose the rest.
+    if has_items && next.is_object() && next == *place.next {
+        return Err(Invalid::new(
+            "returns the same fields again, although the page has items. After the last page, return nothing. To count pages, \
+             use `$page + 1`. If the API keeps its cursor, add `'headers': {'x-page': $page}`",
+        ));
+    }
     // Some servers refer to the last page again and again, and a missing cursor leads back to the first one. The same request
     // would get the same answer.
     let is_repeated = request(fields, input, &next).is_ok_and(|next| {

@@ -79,7 +79,7 @@ pub(super) fn read(
         query: read_pairs(&mut reader, &object, "query"),
         headers: read_headers(&mut reader, &object),
         content: read_content(&mut reader, &object, method),
-        fail_when: read_expression(&mut reader, &object, "failWhen"),
+        fail_when: read_expression(&mut reader, &object, "failWhen", RESPONSE),
         output: object
             .get("output")
             .map(|value| Field::read(&mut reader, value, &object.at("output"), RESPONSE)),
@@ -310,9 +310,14 @@ fn read_content(reader: &mut Reader, object: &Object<'_>, method: &str) -> Optio
 }
 
 /// Reads a text that consists of one expression for the answer.
-fn read_expression(reader: &mut Reader, object: &Object<'_>, key: &str) -> Option<Expression> {
+fn read_expression(
+    reader: &mut Reader,
+    object: &Object<'_>,
+    key: &str,
+    variables: &[&str],
+) -> Option<Expression> {
     let text = reader.string(object, key)?;
-    let template = read_text(reader, &text, &object.at(key), RESPONSE)?;
+    let template = read_text(reader, &text, &object.at(key), variables)?;
     let expression = template.only_expression().cloned();
     if expression.is_none() {
         let message = "must be one expression, such as '{% $response.body.next %}'";
@@ -330,9 +335,9 @@ fn read_pages(reader: &mut Reader, object: &Object<'_>) -> Option<Pages> {
         let message = format!("{max} is out of range: 1 to {HTTP_PAGES_MAX} is allowed");
         reader.error(pages.at("max"), code::OUT_OF_RANGE, message);
     }
-    let items = read_expression(reader, &pages, "items");
+    let items = read_expression(reader, &pages, "items", RESPONSE);
     Some(Pages {
-        next: read_expression(reader, &pages, "next")?,
+        next: read_expression(reader, &pages, "next", &["response", super::scope::PAGE])?,
         items,
         max,
     })

@@ -17,6 +17,8 @@ use crate::read::quoted;
 
 /// The variable with the address at which a step takes its answer.
 pub(crate) const CALLBACK_URL: &str = "callbackUrl";
+/// The variable with the number of the page that was just read, from 1.
+pub(crate) const PAGE: &str = "page";
 
 /// Why a field has no usable value.
 #[derive(Debug, PartialEq, Eq)]
@@ -76,6 +78,8 @@ pub(crate) struct Scope<'m> {
     /// The addresses of the sources that have passed [`Self::check`].
     checked: BTreeSet<usize>,
     callback_url: Option<Value>,
+    /// The variable [`PAGE`].
+    pub page: Option<Value>,
     limits: Limits,
     fuel_spent: u64,
     /// The size of the headers and metadata that expressions have needed.
@@ -101,6 +105,7 @@ impl<'m> Scope<'m> {
             removed_headers: BTreeSet::new(),
             checked: BTreeSet::new(),
             callback_url: None,
+            page: None,
             limits: mapping_limits(time),
             fuel_spent: 0,
             variable_bytes: 0,
@@ -185,6 +190,7 @@ impl<'m> Scope<'m> {
         let mut bindings = self.variables.bindings();
         bindings.extend(self.response.iter().map(|response| ("response", response)));
         bindings.extend(self.callback_url.iter().map(|url| (CALLBACK_URL, url)));
+        bindings.extend(self.page.iter().map(|page| (PAGE, page)));
         let data = self.data.as_ref().unwrap_or(&Value::Null);
         evaluate(
             expression,

@@ -241,6 +241,49 @@ fn missing_cursor_does_not_lead_back_to_the_first_page() {
 }
 
 #[test]
+fn same_fields_after_a_page_with_items_are_no_end() {
+    let (message, omitted) = (message(&json!({})), HttpOmitted::default());
+    let third = |next: &str, second: Value| {
+        let plan = plan(
+            &json!({"pages": {"next": format!("{{% {next} %}}"), "items": "{% $response.body %}"}}),
+        );
+        let first = plan.answer(&input(&message), &response(200, &json!([1])), &omitted);
+        let place = first.expect("a result").next.expect("a next page");
+        let input = HttpInput {
+            place: Some(&place),
+            ..input(&message)
+        };
+        let place = plan
+            .answer(&input, &response(200, &second), &omitted)
+            .map_err(|error| error.code)?
+            .next;
+        Ok::<_, String>(place.map(|place| {
+            plan.call(&HttpInput {
+                place: Some(&place),
+                ..input
+            })
+            .expect("a request")
+            .query
+        }))
+    };
+    let scroll = "{'query': {'id': 'a'}}";
+    assert_eq!(third(scroll, json!([2])), Err(ANSWER_INVALID.into()));
+    assert_eq!(third(scroll, json!([])), Ok(None));
+    let query = |name: &str, value: &str| Ok(Some(vec![(name.to_owned(), value.to_owned())]));
+    assert_eq!(
+        third(
+            "{'query': {'id': 'a'}, 'headers': {'x-page': $page}}",
+            json!([2])
+        ),
+        query("id", "a")
+    );
+    assert_eq!(
+        third("{'query': {'page': $page + 1}}", json!([2])),
+        query("page", "3")
+    );
+}
+
+#[test]
 fn body_that_was_too_large_is_not_an_empty_object() {
     let omitted = HttpOmitted {
         data: true,
