@@ -6,3 +6,6 @@ tests:
   - name: answers events at once and handles them
     data: {type: event_callback}
     expect: {reply: {body: null}, handle: {runs: 1}}
+  - name: handles buttons, which have no type
+    data: {payload: "{}"}
+    expect: {handle: {runs: 1}}
