@@ -351,7 +351,9 @@ async fn node_that_reaches_no_leader_gives_up_its_transaction() -> Result<()> {
     let server = Postgres::start();
     let mut cluster = start(3).await?;
     let cli = cluster.cli();
-    connect(&cli, "db", database(&server.url())).await?;
+    let mut unprotected = database(&server.url());
+    unprotected["idempotencyTable"] = "".into();
+    connect(&cli, "db", unprotected).await?;
     let flow = "name: slow
 graph:
   nodes: [{id: a, componentId: sql, function: execute, connection: db, timeout: 10m, fields: {sql: 'SELECT pg_sleep(500)'}}]";
@@ -379,11 +381,18 @@ graph:
         async || is_long().then_some(()),
     )
     .await?;
-    for id in others {
-        cluster.node_mut(id).kill()?;
+    for id in &others {
+        cluster.node_mut(*id).kill()?;
     }
     within(LONG, "the statement is cancelled", async || {
         (!runs()).then_some(())
     })
+    .await?;
+    cluster.restart(others[0]).await?;
+    within(
+        LONG,
+        "the step is retried, because it has sent no COMMIT",
+        async || runs().then_some(()),
+    )
     .await
 }

@@ -7,7 +7,11 @@
 mod endpoint;
 mod fault;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -60,6 +64,8 @@ pub struct Call {
     pub bytes_max: usize,
     /// The time of the cluster.
     pub now: Timestamp,
+    /// True while the attempt certainly has no effect if it is dropped, as in a transaction before its `COMMIT`.
+    pub can_roll_back: Arc<AtomicBool>,
 }
 
 impl Call {

@@ -1,5 +1,7 @@
 //! Runs the work of `execute` and `write` in one transaction, and judges its outcome.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use serde_json::{Map, Value};
 use tidemill_connector::{Call, Fault, Reply, Verdict};
 use tidemill_types::limits::SQL_ROWS_MAX;
@@ -55,9 +57,14 @@ pub async fn run(
             "an earlier attempt may have committed. {ADVICE}"
         )));
     }
+    call.can_roll_back.store(true, SeqCst);
     let lease = pool.begin(endpoint, Access::Change, call.timeout).await;
     let mut lease = lease.map_err(before_statements)?;
-    let result = fault::until(lease.deadline, commit(&mut lease, table.as_ref(), change)).await;
+    let result = fault::until(
+        lease.deadline,
+        commit(&mut lease, call, table.as_ref(), change),
+    )
+    .await;
     let is_committing = lease.is_committing;
     let is_demoted = result.as_ref().is_err_and(is_read_only);
     if is_demoted {
@@ -93,6 +100,7 @@ pub async fn run(
 
 async fn commit(
     lease: &mut Lease<'_>,
+    call: &Call,
     table: Option<&Table<'_>>,
     change: &impl Change,
 ) -> Result<Value, Fault> {
@@ -110,6 +118,7 @@ async fn commit(
         table.store(session, &body).await?;
     }
     lease.is_committing = true;
+    call.can_roll_back.store(false, SeqCst);
     lease.session().command("COMMIT").await?;
     Ok(body)
 }

@@ -2,7 +2,10 @@
 //!
 //! The connector judges its own attempt. This file tells it what earlier attempts may have done.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -187,10 +190,12 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             () = self.site.shutdown().cancelled() => "the machine has stopped during the attempt",
             () = step.lease_in_doubt.cancelled() => "the node was cut off from the cluster during the attempt",
         };
-        Err(match plan.is_harmless() || has_table(call) {
-            true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),
-            false => Fault::unknown(format!("{reason}. Its work may have taken effect")),
-        })
+        Err(
+            match plan.is_harmless() || has_table(call) || call.can_roll_back.load(SeqCst) {
+                true => Fault::new(Verdict::Retry, "INTERRUPTED", reason),
+                false => Fault::unknown(format!("{reason}. Its work may have taken effect")),
+            },
+        )
     }
 
     /// Returns `None` if there is no memory for the attempt now.
@@ -270,6 +275,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             }),
             bytes_max: settings.message_bytes_max,
             now: settings.now,
+            can_roll_back: Arc::default(),
         };
         Ok(Some(Prepared {
             plan,

@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
 use futures::future::join_all;
 use serde_json::json;
@@ -82,6 +82,8 @@ pub async fn cut_commits_are_unknown_without_protection(db: &Database) {
         ..payment(&endpoint, 0)
     };
     assert_eq!(db.run(&silent).await.unwrap_err().verdict, Verdict::Unknown);
+    assert!(!silent.can_roll_back.load(SeqCst));
+    assert!(!repeated.can_roll_back.load(SeqCst));
 
     let keyed = call(
         &endpoint,
