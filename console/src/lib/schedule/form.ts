@@ -148,8 +148,10 @@ export function writeForm(
   }
   if (form.gap !== 'shift' || form.fold !== 'first') spec.dst = { gap: form.gap, overlap: form.fold }
   if (form.jitter.trim() !== '') spec.jitter = form.jitter.trim()
-  // `every` counts instants, so it has no time zone.
-  if (spec.every !== undefined || spec.timezone === 'UTC') delete spec.timezone
+  // `every` keeps its local time only in whole days, which a file may also give in hours.
+  const hasZone =
+    spec.every === undefined || spec.every.endsWith('d') || (keepsTimes && original.timezone !== undefined)
+  if (!hasZone || spec.timezone === 'UTC') delete spec.timezone
   return spec
 }
 

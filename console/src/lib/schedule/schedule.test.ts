@@ -141,3 +141,11 @@ it('finds the time zone of a city', () => {
   const found = ['berlin', 'New York', 'York', ''].map((text) => zoneOf(text, zones))
   expect(found).toEqual(['Europe/Berlin', 'America/New_York', 'York', ''])
 })
+
+it('interval of whole days keeps its time zone', () => {
+  for (const every of ['14d', '48h']) {
+    const original = { every, anchor: '2027-01-04T05:00:00Z', timezone: 'Europe/Berlin' }
+    const form = { ...readForm(original, 'UTC'), jitter: '1m' }
+    expect(writeForm(form, original, 'UTC')).toEqual({ ...original, jitter: '1m' })
+  }
+})

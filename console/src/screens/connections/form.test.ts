@@ -13,7 +13,7 @@ const stored = create(ConnectionSchema, {
     authorizationUrl: 'https://login.example/a',
     tokenUrl: 'https://login.example/t',
     clientId: 'tidemill',
-    scopes: ['orders.read', 'orders.write'],
+    scopes: ['orders.read', 'orders.write,refunds.write'],
     parameters: { audience: 'shop' },
   },
   headers: { accept: 'application/json' },

@@ -145,6 +145,8 @@ export function formOf(resource: Resource): ConnectionForm {
 }
 
 const words = (text: string) => text.split(/[\s,]+/).filter(Boolean)
+/** A comma without a space stays in its scope, because Shopify and Slack want their lists like this. */
+const scopes = (text: string) => text.split(/,?\s+/).filter(Boolean)
 
 function keptAuth({ type, grant, kept }: ConnectionForm): { username?: string; name?: string } {
   const isSame = type === kept.type && (type !== 'oauth2' || grant === kept.grant)
@@ -171,7 +173,7 @@ export function connectionFrom(typed: ConnectionForm): MessageInitShape<typeof C
   const auth: Record<string, unknown> = { type: form.type, ...keptAuth(form) }
   for (const { name, isSecret } of fieldsOf(form.type, form.grant, form.baseUrl)) {
     if (isSecret) auth[name] = form.secrets[`auth.${name}`]
-    else if (name === 'scopes') auth.scopes = words(form.texts.scopes ?? '')
+    else if (name === 'scopes') auth.scopes = scopes(form.texts.scopes ?? '')
     else auth[name] = form.texts[name] ?? ''
   }
   // `Bearer` is what the server takes for no prefix.

@@ -289,7 +289,7 @@
           {/if}
           <Field
             label="Requests, at most"
-            hint="For each second"
+            hint={`For each ${(isObject(webhook.rateLimit) && text(webhook.rateLimit.per)) || 'second'}`}
             wrong={problem('/trigger/webhook/rateLimit/requests')}
           >
             {#snippet children(field)}
