@@ -37,10 +37,9 @@ pub(super) fn inputs(
                 html.raw("</fieldset>")
             }
             Some(FieldType::Number | FieldType::Integer) => {
-                let input = label(html.raw("<label>"), words, field).raw("<input type=\"number\"");
-                let is_whole = kind == Some(FieldType::Integer);
+                // An input for numbers would swallow the comma of `150,50` while somebody types it.
+                let input = label(html.raw("<label>"), words, field).raw("<input type=\"text\"");
                 named(input, field)
-                    .raw(if is_whole { "" } else { " step=\"any\"" })
                     .raw(" value=\"")
                     .text(&value)
                     .raw("\"></label>")
@@ -152,6 +151,7 @@ mod tests {
             ("ok=true&sum=12345678901234567890123", Err("sum")),
             ("ok=1&sum=1", Err("ok")),
             ("ok=true&sum=NaN", Err("sum")),
+            ("ok=true&sum=150%2C50", Err("sum")),
         ] {
             let entered = Query::parse(sent).expect("a form");
             assert_eq!(read(&fields, &entered), expected, "{sent}");
