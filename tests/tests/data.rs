@@ -214,6 +214,9 @@ async fn smtp_server_gets_one_mail_for_many_failures_after_the_pause_of_its_conn
         .await?;
     ensure!(early.stderr.contains("tells nobody"), "{early}");
     apply(&cli, example.trim_start_matches("yaml")).await?;
+    let stopped = cli.run(&["flow", "stop", "notify"]).await?.success()?;
+    ensure!(stopped.stderr.contains("tell-ops"), "{stopped}");
+    cli.run(&["flow", "start", "notify"]).await?.success()?;
     apply(&cli, "{name: sync, graph: {nodes: [{id: map, componentId: transform, function: jsonata, fields: {expression: a}}]}}").await?;
     cli.run(&["connection", "pause", "office", "--for", "1h"])
         .await?

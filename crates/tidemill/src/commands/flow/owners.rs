@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use tidemill_sdk::api::{ChangeFlowOwnersRequest, FlowOwner, GetFlowRequest};
+use tidemill_sdk::api::{ChangeFlowOwnersRequest, FlowOwner, GetFlowRequest, Resource};
 use tidemill_types::account;
 
 use super::RequestId;
@@ -60,10 +60,10 @@ impl Owners {
             remove,
             request,
         } = self;
-        let removes = !remove.is_empty();
+        let (client, removes) = (context.client().await?, !remove.is_empty());
         let found = if add.is_empty() && remove.is_empty() {
             let request = GetFlowRequest { flow: flow.clone() };
-            let answer = context.send(request).await?;
+            let answer = client.send(request).await?;
             answer.flow.unwrap_or_default().owners
         } else {
             let request = ChangeFlowOwnersRequest {
@@ -72,7 +72,7 @@ impl Owners {
                 remove,
                 request_id: request.request_id,
             };
-            context.send(request).await?.owners
+            client.send(request).await?.owners
         };
         let owners = owners(&found);
         let shown = if owners.is_empty() {
@@ -85,11 +85,9 @@ impl Owners {
             .output
             .answer(json!({ "flow": flow, "owners": owners }), text)?;
         if removes && !owners.iter().any(|owner| owner == TENANT) {
-            let is_stranger = |account: &str| !owners.iter().any(|owner| owner == account);
+            let is_stranger = |alert: &Resource| !owners.contains(&alert.updated_by);
             // The owners are changed, so a failure of this search must not fail the command.
-            let alerts = alerts_of(&context.client().await?, is_stranger)
-                .await
-                .unwrap_or_default();
+            let alerts = alerts_of(&client, is_stranger).await.unwrap_or_default();
             if !alerts.is_empty() {
                 context.output.note(printable(&format!(
                     "Warning: these alerts can neither watch nor start this flow until one of its owners applies them: {}",

@@ -1,11 +1,13 @@
 //! `tidemill flow stop`
 
 use clap::Args;
-use tidemill_sdk::api::{FlowStatus, StopFlowRequest};
-use tidemill_types::text::shell_word;
+use tidemill_sdk::api::{FlowStatus, Resource, StopFlowRequest, resource::Spec};
+use tidemill_types::{environment, text::shell_word};
 
 use super::{RequestId, start::show};
-use crate::{context::Context, failure::Failure};
+use crate::{
+    commands::resource::delete::alerts_of, context::Context, failure::Failure, table::printable,
+};
 
 /// Deactivate a flow: nothing can start it. Running executions finish unless you cancel them.
 #[derive(Args, Debug)]
@@ -24,7 +26,8 @@ pub struct Stop {
 
 impl Stop {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let answer = context
+        let client = context.client().await?;
+        let answer = client
             .send(StopFlowRequest {
                 flow: self.flow.clone(),
                 request_id: self.request.request_id,
@@ -43,6 +46,20 @@ impl Stop {
             let hint = format!("`tidemill flow get {}` shows its status", shell_word(name));
             return Err(Failure::failed("NOT_STOPPED", message).hint(hint));
         }
-        show(context, &self.flow, &flow, answer.changed)
+        show(context, &self.flow, &flow, answer.changed)?;
+        let starts_it = |alert: &Resource| {
+            let environment = environment::of_connection(&alert.name);
+            matches!(&alert.spec, Some(Spec::Alert(own)) if environment::qualified(&own.start, environment) == flow.name)
+        };
+        // The flow has stopped, so a failure of this search must not fail the command.
+        let alerts = alerts_of(&client, starts_it).await.unwrap_or_default();
+        if !alerts.is_empty() {
+            let warning = format!(
+                "Warning: these alerts tell nobody while this flow is not active: {}",
+                alerts.join(", ")
+            );
+            context.output.note(printable(&warning));
+        }
+        Ok(())
     }
 }

@@ -4,7 +4,9 @@ use clap::Args;
 use serde_json::json;
 use tidemill_sdk::{
     Client, ErrorKind, Pages,
-    api::{DeleteFlowRequest, DeleteResourceRequest, ListFlowsRequest, ListResourcesRequest},
+    api::{
+        DeleteFlowRequest, DeleteResourceRequest, ListFlowsRequest, ListResourcesRequest, Resource,
+    },
 };
 use tidemill_types::{scope::account_name, text::shell_word};
 
@@ -72,7 +74,7 @@ impl Delete {
         let mut value = json!({ "kind": kind, "name": name, "deleted": deleted });
         let mut notes = Vec::new();
         if let Some(account) = account_name(&kind, &name).filter(|_| deleted) {
-            let alerts = alerts_of(&client, |acting| acting == account).await;
+            let alerts = alerts_of(&client, |alert| alert.updated_by == account).await;
             notes.extend(match &alerts {
                 Ok(alerts) => alerts
                     .iter()
@@ -110,16 +112,16 @@ impl Delete {
     }
 }
 
-/// Returns the names of the alerts that one of these accounts has changed last.
+/// Returns the names of the alerts that match.
 pub async fn alerts_of(
     client: &Client,
-    accounts: impl Fn(&str) -> bool,
+    matches: impl Fn(&Resource) -> bool,
 ) -> Result<Vec<String>, Failure> {
     let mut names = Pages::new(0);
     while let Some(page) = names.next_page() {
         let (kind, page) = ("alert".to_owned(), Some(page));
         let mut answer = client.send(ListResourcesRequest { kind, page }).await?;
-        answer.resources.retain(|alert| accounts(&alert.updated_by));
+        answer.resources.retain(&matches);
         let found = answer.resources.into_iter().map(|alert| alert.name);
         names.add(found.collect(), answer.next_token);
     }
