@@ -108,9 +108,14 @@ impl<'d> Topology<'d> {
         };
         let edges = self.edges.iter().filter(carries_pages);
         let graph = Digraph::new(nodes.len(), edges.map(|edge| (edge.0, edge.1)));
-        let paged = graph.reachable((0..nodes.len()).filter(|at| has_pages(&nodes[*at])));
+        let after = |reads: fn(&FlowNode) -> bool| {
+            graph.reachable((0..nodes.len()).filter(|at| reads(&nodes[*at])))
+        };
+        let (paged, in_file) = (after(has_pages), after(reads_table_of_file));
         for (at, node) in nodes.iter().enumerate().filter(|(at, _)| paged[*at]) {
-            if let Some(loss) = loss_of_pages(node) {
+            let removal = (in_file[at] && removes_file(node))
+                .then_some("it may remove the file after the first page");
+            if let Some(loss) = removal.or_else(|| loss_of_pages(node)) {
                 let message = format!(
                     "{loss}, but an earlier node may read several pages: collect them with `join: all`"
                 );
@@ -252,6 +257,16 @@ impl<'d> Topology<'d> {
 
 fn node_pointer(position: usize, rest: &str) -> String {
     format!("/graph/nodes/{position}{rest}")
+}
+
+fn reads_table_of_file(node: &FlowNode) -> bool {
+    node.component_id == Builtin::Table.component()
+        && node.function == "read"
+        && node.fields.contains_key("path")
+}
+
+fn removes_file(node: &FlowNode) -> bool {
+    node.component_id == Builtin::File.component() && ["delete", "move"].contains(&&*node.function)
 }
 
 /// Returns how a node loses all of its messages but one, if it does.
