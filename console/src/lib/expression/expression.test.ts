@@ -62,3 +62,8 @@ test('rows of names and values build an object, and are read again', async () =>
   for (const text of ['{"a": b}', '{\n  "a": b\n}', '{\n  "a": (b) + 1\n}', '{\n  "a": "\\q"\n}', '$'])
     expect(readMapping(text), text).toBeUndefined()
 })
+
+test('missing field is not any value', async () => {
+  const condition = writeRules({ join: 'and', rows: [{ field: 'status', test: 'is not', value: 'cancelled' }] })
+  expect(await run(condition, {})).toBe(true)
+})

@@ -17,7 +17,9 @@ export interface Rules {
 /** Each test with its expression: `F` is the field, and `V` the value. */
 export const TESTS = new Map([
   ['is', 'F = V'],
-  ['is not', 'F != V'],
+  ['is not', '$not(F = V)'],
+  // In JSONata, `!=` is false for a missing field.
+  ['exists, but is not', 'F != V'],
   ['is more than', 'F > V'],
   ['is at least', 'F >= V'],
   ['is less than', 'F < V'],
