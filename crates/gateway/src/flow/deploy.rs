@@ -251,6 +251,17 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
             notes.push(format!("{what}: {}", listed(&ids)));
         }
     }
+    let renamed = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
+        let mut nodes = document.graph.nodes.iter();
+        let found =
+            nodes.find(|node| node.fields.contains_key("new") && !others.contains_key(&*node.id));
+        found.map(|node| node.id.clone())
+    };
+    if let Some((from, to)) = renamed(old, &after).zip(renamed(new, &before)) {
+        notes.push(format!(
+            "{to} does not continue at the place of {from}: see `tidemill flow place`"
+        ));
+    }
     let [order_before, order_after] = [old, new].map(|document| {
         let ids = document.graph.nodes.iter().map(|node| node.id.as_str());
         ids.filter(|id| before.contains_key(id) && after.contains_key(id))
@@ -369,6 +380,15 @@ async fn compare_connection(caller: &Caller, name: &str, environments: [&str; 2]
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plan_says_that_a_renamed_node_loses_its_place() {
+        let [old, new] = ["a", "b"].map(|id| {
+            let node = json!({"id": id, "componentId": "file", "function": "list", "fields": {"new": {"from": "now"}}});
+            parse_value(&json!({"graph": {"nodes": [node]}})).expect("valid")
+        });
+        assert!(differences(&old, &new)[2].starts_with("b does not continue at the place of a"));
+    }
 
     #[test]
     fn plan_names_each_single_change_even_beside_another_one() {
