@@ -54,6 +54,10 @@ try() {
   fi
   mkdir -p "$root$home/tidemill" "$root$home/.cache/tidemill"
   git ls-files -z --cached --others --exclude-standard | tar -c --null --files-from=- --ignore-failed-read | tar -x -C "$root$home/tidemill"
+  # The packages of a release get the time of the last commit.
+  git -C "$root$home/tidemill" init --quiet
+  git -C "$root$home/tidemill" add --all
+  git -C "$root$home/tidemill" -c user.name=bare -c user.email=bare@localhost commit --quiet --message copy
   for library in "$cache"/rocksdb-*/librocksdb.a; do
     if [ -f "$library" ]; then cp -r "$(dirname "$library")" "$root$home/.cache/tidemill/"; fi
   done
