@@ -210,6 +210,18 @@ impl HttpPlan {
         matches!(self.fields.address, Address::Path(_))
     }
 
+    /// Returns whether an expression gives this header its value.
+    #[must_use]
+    pub fn computes_header(&self, name: &str) -> bool {
+        match &self.fields.headers {
+            None | Some(Field::Fixed(_)) => false,
+            Some(Field::Object(members)) => members
+                .iter()
+                .any(|(own, value)| own.eq_ignore_ascii_case(name) && !value.is_fixed()),
+            Some(Field::Text(_) | Field::List(_)) => true,
+        }
+    }
+
     /// Returns the statuses after which a step is retried, whatever the method (`retryOn`).
     #[must_use]
     pub fn retry_on(&self) -> &[u16] {

@@ -439,12 +439,8 @@ impl<S: Site> Attempt<'_, S> {
         let header = connection.map_or("", |found| found.idempotency_header.as_str());
         let mut idempotency = None;
         if !header.is_empty() {
-            // The node's own key, such as the number of an order, also protects against other executions.
-            let mut own = call.headers.iter().rev();
-            let key = match own
-                .find(|(name, value)| name.eq_ignore_ascii_case(header) && !value.is_empty())
-            {
-                Some((_, key)) => key.clone(),
+            let key = match key::of_node(header, &compiled.plan, &call, &input) {
+                Some(key) => key.to_owned(),
                 None => key::of_request(self.plans, step, &compiled, &call, &input).await,
             };
             idempotency = Some((header.to_owned(), key));

@@ -59,7 +59,7 @@ impl Field {
         }
     }
 
-    fn is_fixed(&self) -> bool {
+    pub fn is_fixed(&self) -> bool {
         matches!(self, Self::Fixed(_))
     }
 

@@ -21,6 +21,20 @@ use crate::{
     sent,
 };
 
+/// Returns the key that the node sets itself, such as the number of an order. It also protects against other executions.
+///
+/// A fixed text would make all requests count as one, and so would one key for all pages.
+pub(super) fn of_node<'c>(
+    header: &str,
+    plan: &HttpPlan,
+    call: &'c HttpCall,
+    input: &Input,
+) -> Option<&'c str> {
+    let mut headers = call.headers.iter().rev();
+    let (_, key) = headers.find(|(name, _)| name.eq_ignore_ascii_case(header))?;
+    (input.place.is_none() && plan.computes_header(header) && !key.trim().is_empty()).then_some(key)
+}
+
 /// Returns the key for `call`, which is the request of the step.
 ///
 /// The time, `$callbackUrl`, and the headers and metadata of the message may differ after a restore although the step is the

@@ -194,20 +194,29 @@ async fn pause_that_is_too_long_does_not_hide_that_the_request_may_have_taken_ef
 }
 
 #[tokio::test]
-async fn key_that_a_node_sets_wins_over_that_of_its_step() {
-    for (own, expected) in [("order-7", "order-7"), ("", "of-step")] {
+async fn key_that_a_node_computes_wins_over_that_of_its_step() {
+    let second_page = r#"{"next": {"page": 2, "next": {"query": {"page": 2}}}}"#;
+    for (own, place, expected) in [
+        ("order-{% 7 %}", "", "order-7"),
+        ("order-{% 7 %}", second_page, "of-step"),
+        ("pasted", "", "of-step"),
+        ("{% ' ' %}", "", "of-step"),
+    ] {
         let api = Arc::new(Api {
             status: 200,
             idempotency_header: "Idempotency-Key",
             ..Api::default()
         });
-        let mut step = step_of(ServedTask::default());
+        let mut step = step_of(ServedTask {
+            place: place.into(),
+            ..ServedTask::default()
+        });
         step.task.idempotency_key = "of-step".into();
-        step.task.fields = json!({"method": "POST", "headers": {"idempotency-key": own}})
-            .to_string()
-            .into();
+        let pages = json!({"next": "{% $response.body.more %}"});
+        let fields = json!({"method": "POST", "headers": {"idempotency-key": own}, "pages": pages});
+        step.task.fields = fields.to_string().into();
         Attempts::default().run(&api, &mut step).await;
-        assert_eq!(api.key.lock().unwrap().as_deref(), Some(expected));
+        assert_eq!(api.key.lock().unwrap().as_deref(), Some(expected), "{own}");
     }
 }
 
