@@ -64,7 +64,8 @@ pub struct Call {
     pub bytes_max: usize,
     /// The time of the cluster.
     pub now: Timestamp,
-    /// True while the attempt certainly has no effect if it is dropped, as in a transaction before its `COMMIT`.
+    /// True while the attempt certainly has no effect if it is dropped, as in a transaction before its `COMMIT`, or in a mail before its
+    /// last line.
     pub can_roll_back: Arc<AtomicBool>,
 }
 

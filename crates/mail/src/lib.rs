@@ -10,6 +10,8 @@ mod session;
 mod sockets;
 mod wire;
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use std::time::Duration;
 
 use serde_json::json;
@@ -50,6 +52,7 @@ impl Connector for Mail {
         let message_id = draft.message_id.clone();
         let endpoint = call.endpoint()?;
 
+        call.can_roll_back.store(true, SeqCst);
         // The permit comes before the encoding, so that it also limits the memory for encoded mails.
         let _permit = self.sockets.permit(endpoint).await?;
         let opened = timeout_at(deadline, async {
@@ -71,6 +74,7 @@ impl Connector for Mail {
             return Err(fault);
         }
 
+        call.can_roll_back.store(false, SeqCst);
         let ended = timeout_at(deadline, session.end_mail()).await;
         let answer = match ended.unwrap_or_else(|_| Err(wire::late())) {
             Ok(answer) => answer,

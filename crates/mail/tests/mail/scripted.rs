@@ -78,11 +78,14 @@ async fn lost_or_silent_server_means_retry_before_the_final_dot_and_unknown_afte
             "closed",
         );
         let (listener, endpoint) = listen().await;
-        let step = spawn(call(&endpoint, json!({})));
+        let call = call(&endpoint, json!({}));
+        let step = spawn(call.clone());
         let _socket = play(&listener, &ANSWERS[..count]).await;
         // Without a command, the server cannot know that the client has noticed its socket.
         if count > 0 {
             fails(after_silence(step).await, verdict, code, "in time");
+            let can_roll_back = call.can_roll_back.load(std::sync::atomic::Ordering::SeqCst);
+            assert_eq!(can_roll_back, verdict == Verdict::Retry);
         }
     }
 }
