@@ -28,6 +28,7 @@ pub(super) fn check(doc: &FlowDocument) -> Vec<Problem> {
     topology.check_roots();
     topology.check_cycles();
     topology.check_pages();
+    topology.check_removal_after_errors();
     topology.problems
 }
 
@@ -119,6 +120,32 @@ impl<'d> Topology<'d> {
                 let message = format!(
                     "{loss}, but an earlier node may read several pages: collect them with `join: all`"
                 );
+                self.problems.push(Problem::warning(
+                    node_pointer(at, ""),
+                    code::CONFLICT,
+                    message,
+                ));
+            }
+        }
+    }
+
+    /// Warns about a join that removes a file although an error edge has taken some of its pages.
+    fn check_removal_after_errors(&mut self) {
+        let (nodes, all) = (self.nodes(), &self.doc.graph.edges);
+        let (errors, others): (Vec<&(_, _, usize)>, _) = self
+            .edges
+            .iter()
+            .partition(|edge| all[edge.2].on == On::Error);
+        let graph = Digraph::new(nodes.len(), others.iter().map(|edge| (edge.0, edge.1)));
+        let in_file =
+            graph.reachable((0..nodes.len()).filter(|at| reads_table_of_file(&nodes[*at])));
+        let handled = errors.iter().map(|edge| edge.0);
+        let incomplete =
+            graph.reachable(handled.filter(|at| in_file[*at] && !removes_file(&nodes[*at])));
+        for (at, node) in nodes.iter().enumerate() {
+            if incomplete[at] && node.join == Join::All && removes_file(node) {
+                let message = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
+                               leave that edge out, and let an alert tell you";
                 self.problems.push(Problem::warning(
                     node_pointer(at, ""),
                     code::CONFLICT,
