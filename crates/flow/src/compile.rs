@@ -194,6 +194,7 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
         items_depth: 0,
         keeps_place: keeps_place(node),
         has_pages: has_pages(node),
+        loses_its_file: false,
     }
 }
 

@@ -52,6 +52,7 @@ pub use level::{NewPart, newest_part};
 pub use message::{MESSAGE_VARIABLES, joined_attachments, joined_message};
 pub use message::{MessageVariables, mapping_limits};
 pub use only_node::only_node;
+pub use pages::keeps_place;
 pub use plan::{
     EdgeIndex, Join, NodeIndex, On, Plan, PlanEdge, PlanNode, Reply, RetryPolicy, SignatureScheme,
     Wait, WebhookRateLimit, WebhookSignature, WebhookTrigger,

@@ -1,12 +1,12 @@
 //! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
 
 use serde_json::Value;
-use tidemill_types::flow::{FlowNode, Join};
+use tidemill_types::flow::{FlowNode, Join, On};
 
 use crate::{Builtin, NodeIndex, PlanEdge, PlanNode, connector::functions, graph::Digraph};
 
 /// Returns whether the node is a connector with `new`.
-pub(crate) fn keeps_place(node: &FlowNode) -> bool {
+pub fn keeps_place(node: &FlowNode) -> bool {
     Builtin::from_component(&node.component_id).is_some_and(Builtin::is_connector)
         && node.fields.get("new").is_some_and(Value::is_object)
 }
@@ -29,6 +29,17 @@ pub(crate) fn replaces_one_file(node: &FlowNode) -> bool {
     writes_to(Builtin::File, node)
         && node.fields.get("overwrite") == Some(&Value::Bool(true))
         && path.is_some_and(|path| !path.contains("{%"))
+}
+
+/// Returns whether the node opens a file again for each page.
+pub(crate) fn reads_table_of_file(node: &FlowNode) -> bool {
+    node.component_id == Builtin::Table.component()
+        && node.function == "read"
+        && node.fields.contains_key("path")
+}
+
+pub(crate) fn removes_file(node: &FlowNode) -> bool {
+    node.component_id == Builtin::File.component() && ["delete", "move"].contains(&&*node.function)
 }
 
 fn writes_to(component: Builtin, node: &FlowNode) -> bool {
@@ -59,11 +70,42 @@ fn has_items(node: &FlowNode) -> bool {
         && (of_pages.is_some() || node.fields.get("items") == Some(&Value::Bool(true)))
 }
 
+/// Keeps a file until all its pages are read. Sets [`PlanNode::loses_its_file`], and [`PlanNode::page_waits_for`] of each node that
+/// removes a file.
+fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
+    let all = 0..nodes.len();
+    let mut reads = all
+        .clone()
+        .filter(|at| reads_table_of_file(&written[*at]))
+        .peekable();
+    if reads.peek().is_none() {
+        return;
+    }
+    let edges = edges.iter().filter(|edge| edge.on != On::Error);
+    let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));
+    let graph = Digraph::new(all.len(), edges);
+    for read in reads {
+        let reached = graph.reachable([read]);
+        for removal in all
+            .clone()
+            .filter(|at| reached[*at] && removes_file(&written[*at]))
+        {
+            nodes[read].loses_its_file = true;
+            // A join waits for the pages anyway.
+            if nodes[removal].join != Join::All {
+                nodes[removal].page_waits_for.push(NodeIndex(read as u32));
+            }
+        }
+    }
+}
+
 /// Sets [`PlanNode::page_waits_for`] of each node with pages. `written` has the same nodes as `nodes`.
 pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
-    // Items run side by side anyway, and a wait would hold each page for days.
+    order_removals(written, nodes, edges);
+    // Items run side by side anyway, a wait would hold each page for days, and a removal waits for the pages.
     let keeps_order = |edge: &&PlanEdge| {
-        !has_items(&written[edge.source.index()]) && !nodes[edge.target.index()].waits()
+        let target = &nodes[edge.target.index()];
+        !has_items(&written[edge.source.index()]) && !target.waits() && !target.is_held_removal()
     };
     let edges = edges.iter().filter(keeps_order);
     let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));

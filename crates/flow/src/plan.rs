@@ -121,6 +121,7 @@ pub struct PlanNode {
     /// them has steps left.
     pub upstream: Vec<NodeIndex>,
     /// The later nodes that must have no steps left before this one reads its next page, sorted. Empty if order does not matter.
+    /// For a node that removes a file, the earlier nodes that must have read all their pages.
     pub page_waits_for: Vec<NodeIndex>,
     /// The expression of a `transform` or `respond` node (`fields.expression`), or the one that computes the end of a
     /// `wait` (`fields.until`).
@@ -143,9 +144,16 @@ pub struct PlanNode {
     pub keeps_place: bool,
     /// Whether a step of the node may be followed by another one for the next page.
     pub has_pages: bool,
+    /// Whether the node reads a file in pages, and a later node removes a file.
+    pub loses_its_file: bool,
 }
 
 impl PlanNode {
+    /// Returns whether the node removes a file, and its steps wait until an earlier node has read all pages.
+    pub fn is_held_removal(&self) -> bool {
+        !self.has_pages && !self.page_waits_for.is_empty()
+    }
+
     /// Returns whether the node's steps wait for a time or an answer, which may take days.
     pub fn waits(&self) -> bool {
         self.wait.is_some() || self.wait_for.is_some()

@@ -369,7 +369,7 @@ pub fn step_remark(step: &Step) -> String {
         return "waits for other pending steps: see `tidemill worker list`".to_owned();
     }
     if step.waits_for_earlier_pages {
-        return "waits until the next nodes have caught up with the earlier pages".to_owned();
+        return "waits until the other pages of its list are read or handled".to_owned();
     }
     if !step.paused_connection.is_empty() {
         return format!(

@@ -104,7 +104,7 @@
 
   const heldBy = $derived.by(() => {
     if (held.data?.pausedConnection) return 'Waits for a connection'
-    if (held.data?.waitsForEarlierPages) return 'Waits for earlier pages'
+    if (held.data?.waitsForEarlierPages) return 'Waits for other pages'
     return held.data?.waitsForBacklog ? 'Waits for other pending steps' : undefined
   })
 

@@ -37,10 +37,14 @@ const NOT_JSON: &str = "not_json";
 const MISSING: &str = "missing";
 
 impl Partition {
+    /// Returns whether a step has an error edge that it may follow.
     pub(super) fn has_error_edge(&self, id: StepId) -> bool {
         let (execution, step) = self.executions.step(id);
-        let mut edges = execution.node(step.node).outgoing.iter();
-        edges.any(|edge| execution.plan.edges[edge.index()].on == On::Error)
+        let node = execution.node(step.node);
+        // The edge would end the list, and the earlier pages would then remove the file with its unread rows.
+        let keeps_file = node.loses_its_file && !step.place.is_empty();
+        let mut edges = node.outgoing.iter();
+        !keeps_file && edges.any(|edge| execution.plan.edges[edge.index()].on == On::Error)
     }
 
     /// Ends the steps that `fail` has noted. This ignores the limits of the batch, because the notes are not stored.

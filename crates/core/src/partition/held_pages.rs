@@ -1,7 +1,8 @@
 //! Holds the steps for further pages back, until the next nodes have caught up.
 //!
 //! Otherwise, a long list would fill the queues faster than these nodes empty them. And where the last write wins, a short page
-//! would overtake the one before it. See docs/adr/0035-ordered-pages.md.
+//! would overtake the one before it. A step that removes a file is held in the same way, until all its pages are read.
+//! See docs/adr/0035-ordered-pages.md.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,8 +21,13 @@ const CALLS_PER_STEP: u32 = 100;
 /// The code of a step for a further page that has died, because an earlier page is dead.
 pub(super) const EARLIER_PAGE_FAILED: &str = "EARLIER_PAGE_FAILED";
 
-/// The held steps of an execution with their lists, the oldest first. Never empty.
-pub(super) type HeldPages = VecDeque<(StepId, u32, QueueRow)>;
+/// The held steps of an execution by list and flow node, the oldest first. Neither the map nor a queue is empty.
+pub(super) type HeldPages = BTreeMap<(u32, u32), VecDeque<(StepId, QueueRow)>>;
+
+/// Returns whether steps wait for the pages of a node, or its pages for other steps.
+pub(super) fn has_order(node: &PlanNode) -> bool {
+    node.has_pages && (node.loses_its_file || !node.page_waits_for.is_empty())
+}
 
 /// The numbers of the steps of an execution that come from lists with an order, by list and flow node. Each file of a folder is a list
 /// of its own, and must not hold up the others.
@@ -70,18 +76,19 @@ impl Partition {
         self.hold_page(id);
     }
 
-    /// Queues a redriven step. One for a further page must wait for the earlier pages that are redriven with it.
-    pub(super) fn enqueue_redriven(&mut self, id: StepId) {
+    /// Queues a new or a redriven step. One for a further page must wait for the earlier pages that are redriven with it.
+    pub(super) fn enqueue_in_order(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        let is_ordered = !execution.node(step.node).page_waits_for.is_empty();
+        let node = execution.node(step.node);
+        let is_ordered_page = !node.page_waits_for.is_empty() && !step.place.is_empty();
         let row = QueueRow {
-            is_held: is_ordered && !step.place.is_empty(),
+            is_held: is_ordered_page || node.is_held_removal(),
             ..self.queue_row(id)
         };
         self.enqueue_as(id, row);
     }
 
-    /// Handles a step for a further page that is in the leader's own queue. It dies if an earlier page is dead, so that the
+    /// Handles a step for a further page or a removal that is in the leader's own queue. It dies if an earlier page is dead, so that the
     /// execution can fail, and a redrive continues in order. It follows no error edge, because that would end the list.
     pub(super) fn hold_or_stop_page(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
@@ -91,8 +98,12 @@ impl Partition {
         let Some(node) = dead.filter(|_| !self.is_redriving(id.execution)) else {
             return self.hold_page(id);
         };
+        let what = match execution.node(step.node).is_held_removal() {
+            true => "the file stays, because a page",
+            false => "this page was not read, because an earlier one",
+        };
         let reason = format!(
-            "this page was not read, because an earlier one has failed at the node {:?}: redrive both, or skip that step and redrive this one",
+            "{what} has failed at the node {:?}: redrive both, or skip that step and redrive this one",
             execution.node(node).id
         );
         self.writes.delete(queue_key(id));
@@ -104,7 +115,9 @@ impl Partition {
     fn hold_page(&mut self, id: StepId) {
         let (list, row) = (self.executions.step(id).1.list, self.queue_row(id));
         let held = self.held_pages.entry(id.execution).or_default();
-        held.push_back((id, list, row));
+        held.entry((list, row.node))
+            .or_default()
+            .push_back((id, row));
         self.settle(id.execution);
     }
 
@@ -123,18 +136,19 @@ impl Partition {
             }
         }
         let working = (working + calling / CALLS_PER_STEP) as usize;
-        let room = (held.len() + PAGE_WAITS_AT_STEPS as usize).saturating_sub(working);
-        let (mut released, mut passed) = (Vec::new(), 0);
-        while let Some((_, list, row)) = held.get(passed).filter(|_| released.len() < room) {
-            let (lists, paged) = (&execution.lists, execution.node(row.node));
-            if earlier_page_at(&lists.live, *list, paged).is_some() {
-                passed += 1;
-            } else {
-                let stops = lists.dead_page_at(*list, paged).is_some();
-                released.extend(held.remove(passed).map(|(step, _, row)| (step, row, stops)));
+        let held_steps: usize = held.values().map(VecDeque::len).sum();
+        let room = (held_steps + PAGE_WAITS_AT_STEPS as usize).saturating_sub(working);
+        let compared = held.len() * execution.live_at.len();
+        let mut released = Vec::new();
+        held.retain(|(list, node), steps| {
+            let (lists, node) = (&execution.lists, execution.node(*node));
+            if released.len() < room && earlier_page_at(&lists.live, *list, node).is_none() {
+                let stops = lists.dead_page_at(*list, node).is_some();
+                let steps = steps.drain(..steps.len().min(room - released.len()));
+                released.extend(steps.map(|(step, row)| (step, row, stops)));
             }
-        }
-        let compared = (passed + released.len()) * execution.live_at.len();
+            !steps.is_empty()
+        });
         if held.is_empty() {
             self.held_pages.remove(&id);
         }

@@ -252,7 +252,7 @@ impl Partition {
                 step.ended_at = None;
             });
             self.record_step(step, NewRecord::of(kind::STEP_REDRIVEN, &redrive.actor));
-            self.enqueue_redriven(step);
+            self.enqueue_in_order(step);
         }
         self.touch(id);
         // The steps that were redriven first may already have ended.

@@ -17,7 +17,8 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, StepId, environment::qualified};
 
 use super::{
-    Partition, SYSTEM, activity::Counted, execution::step_bytes, joins::count_at, work::tier,
+    Partition, SYSTEM, activity::Counted, execution::step_bytes, held_pages::has_order,
+    joins::count_at, work::tier,
 };
 use crate::command::FlowFailure;
 
@@ -31,7 +32,7 @@ impl Partition {
         list: u32,
     ) {
         let step = self.create_step(id, node, inputs, list);
-        self.enqueue(step);
+        self.enqueue_in_order(step);
     }
 
     /// Creates a pending step without adding it to a queue. `list` is that of the step that it comes from, or 0.
@@ -54,7 +55,7 @@ impl Partition {
         execution.row.bytes += STEP_BYTES;
         count_at(&mut execution.live_at, node.0, false, true);
         let from = inputs.first().map_or(0, |input| input.from_step);
-        let begins_list = list == 0 && !execution.node(node.0).page_waits_for.is_empty();
+        let begins_list = list == 0 && has_order(execution.node(node.0));
         let row = Box::new(StepRow {
             list: if begins_list { step.step + 1 } else { list },
             node: node.0,

@@ -258,3 +258,86 @@ graph:
     assert_eq!((row.state, row.dead), (ExecutionState::Failed, 2));
     assert_eq!(row.failed_node, "c");
 }
+
+/// Starts a flow that reads a file, has an error edge at the read, and removes the file. Returns the task for the second page.
+fn read_and_remove(bench: &mut Bench, removal: &str) -> (ExecutionId, TaskId) {
+    let flow = bench.arm(&format!(
+        "name: h
+graph:
+  nodes:
+    - {{id: a, componentId: table, function: read, connection: f, fields: {{path: a.csv}}}}
+    - {{id: remove, componentId: file, function: delete, connection: f, fields: {{path: a.csv}}, {removal}}}
+    - {{id: tell, componentId: log, function: write}}
+  edges: [{{source: a, target: remove}}, {{source: a, target: tell, on: error}}]
+"
+    ));
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let first = bench.take().task;
+    bench.served(first, page(&[1], "two"));
+    assert_eq!(bench.granted_nodes(), ["a"], "{removal}");
+    (id, bench.take().task)
+}
+
+#[test]
+fn file_is_removed_after_its_last_page_also_by_a_new_leader() {
+    // The order of a node must not make the pages and the removal wait for each other.
+    for removal in ["", "concurrency: 1"] {
+        let mut bench = Bench::new();
+        let (id, second) = read_and_remove(&mut bench, removal);
+        bench.served(second, page(&[], "three"));
+        let third = bench.take().task;
+        bench.fail_over();
+        bench.node_worker(2, 2, 9, &[third]);
+        bench.advance(1);
+        assert!(bench.grants.is_empty(), "{removal}");
+        bench.succeed(third, &[]);
+        assert_eq!(bench.granted_nodes(), ["remove"], "{removal}");
+        let remove = bench.take().task;
+        bench.succeed(remove, &[]);
+        assert_eq!(bench.state(id), ExecutionState::Succeeded);
+    }
+}
+
+#[test]
+fn file_stays_while_a_later_page_is_dead_despite_an_error_edge() {
+    for removal in ["", "join: all"] {
+        let mut bench = Bench::new();
+        let (id, second) = read_and_remove(&mut bench, removal);
+        bench.fail(second, true);
+        assert!(bench.grants.is_empty(), "{removal}");
+        let row = bench.execution(id);
+        assert_eq!(
+            (row.state, &*row.failed_node),
+            (ExecutionState::Failed, "a")
+        );
+        bench.redrive(id, "again");
+        for node in ["a", "remove"] {
+            assert_eq!(bench.granted_nodes(), [node], "{removal}");
+            let task = bench.take().task;
+            bench.succeed(task, &[]);
+        }
+        assert_eq!(bench.state(id), ExecutionState::Succeeded);
+    }
+}
+
+#[test]
+fn dead_page_of_one_file_keeps_no_other_file() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(
+        "name: h
+graph:
+  nodes:
+    - {id: files, componentId: transform, function: jsonata, fields: {expression: '[1, 2]', items: true}}
+    - {id: a, componentId: table, function: read, connection: f, fields: {path: a.csv}}
+    - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}
+  edges: [{source: files, target: a}, {source: a, target: remove}]
+",
+    );
+    bench.node_worker(2, 1, 9, &[]);
+    bench.start(flow, json!(1));
+    let [bad, good] = [bench.take().task, bench.take().task];
+    bench.fail(bad, true);
+    bench.succeed(good, &[json!(1)]);
+    assert_eq!(bench.granted_nodes(), ["remove"]);
+}
