@@ -59,6 +59,13 @@ fn check_length(doc: &FlowDocument) -> Option<Problem> {
     })
 }
 
+/// Returns whether a text begins with a variable or a function of JSONata. A price, such as `$5`, does not.
+fn looks_like_bare_expression(text: &str) -> bool {
+    let rest = text.trim_start().strip_prefix('$');
+    rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
+        && !text.contains("{%")
+}
+
 #[derive(Default)]
 struct Checker {
     problems: Vec<Problem>,
@@ -209,6 +216,19 @@ impl Checker {
                     code::EXPRESSION,
                     message,
                 );
+            }
+        }
+        if crate::Builtin::from_component(&node.component_id).is_some() {
+            for name in ["output", "json", "body"] {
+                let text = node.fields.get(name).and_then(|text| text.as_str());
+                if text.is_some_and(looks_like_bare_expression) {
+                    let message = "is a fixed text: put an expression between `{%` and `%}`, as in \"{% $response.body %}\"";
+                    self.warning(
+                        &child(&child(pointer, "fields"), name),
+                        code::EXPRESSION,
+                        message,
+                    );
+                }
             }
         }
         if let Some(concurrency) = node.concurrency {
