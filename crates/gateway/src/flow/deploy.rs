@@ -254,7 +254,7 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     let renamed = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
         let mut nodes = document.graph.nodes.iter();
         let found =
-            nodes.find(|node| node.fields.contains_key("new") && !others.contains_key(&*node.id));
+            nodes.find(|node| tidemill_flow::keeps_place(node) && !others.contains_key(&*node.id));
         found.map(|node| node.id.clone())
     };
     if let Some((from, to)) = renamed(old, &after).zip(renamed(new, &before)) {
