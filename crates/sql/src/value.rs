@@ -35,6 +35,10 @@ pub enum Kind {
 }
 
 impl Kind {
+    pub fn is_number(self) -> bool {
+        matches!(self, Self::Integer | Self::Decimal | Self::Float)
+    }
+
     pub fn is_time(self) -> bool {
         matches!(self, Self::Date | Self::Local | Self::Instant)
     }

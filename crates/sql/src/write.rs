@@ -53,11 +53,7 @@ struct Target<'a> {
 
 impl Target<'_> {
     fn value<'a>(&self, row: &'a Row) -> &'a Value {
-        let is_typed = self.kind.is_time()
-            || matches!(
-                self.kind,
-                Kind::Bool | Kind::Integer | Kind::Decimal | Kind::Float
-            );
+        let is_typed = self.kind.is_time() || self.kind.is_number() || self.kind == Kind::Bool;
         // CSV has no NULL: a missing number or date is an empty text.
         let value = row
             .get(self.name)
@@ -196,9 +192,9 @@ impl Write<'_> {
                 .quote(name)
                 .map_err(|reason| Fault::field("rows", reason))?;
             let is_version = self.version == Some(name);
-            let is_number = matches!(column.kind, Kind::Integer | Kind::Decimal | Kind::Float);
             // As a text, 10 would be older than 9.
-            if is_version && (column.is_list || !(is_number || column.kind.is_time())) {
+            if is_version && (column.is_list || !(column.kind.is_number() || column.kind.is_time()))
+            {
                 return Err(Fault::field(
                     "version",
                     "must name a column of times or of numbers",
@@ -231,34 +227,23 @@ impl Write<'_> {
         statement
     }
 
-    fn update<'a>(&self, targets: &[Target<'_>], row: &'a Row) -> Bound<'a> {
+    /// With a version, a row with a higher one gets its own values again. So it counts as written, and a row that a trigger
+    /// swallows is still noticed. Only PostgreSQL gets here with a version, whose column has `version_type`.
+    fn update<'a>(&self, targets: &[Target<'_>], version_type: &str, row: &'a Row) -> Bound<'a> {
         let mut statement = Bound::new(format!("UPDATE {} SET ", self.table));
-        self.list(&mut statement, changed(targets), row, ", ", true);
-        statement.push(" WHERE ");
-        self.list(&mut statement, keys(targets), row, " AND ", true);
-        statement
-    }
-
-    /// Like [`update`](Self::update), but a row with a higher version gets its own values again. So it counts as written,
-    /// and a row that a trigger swallows is still noticed.
-    fn update_unless_newer<'a>(
-        &self,
-        targets: &[Target<'_>],
-        (version, of_type): (&Target<'_>, &str),
-        row: &'a Row,
-    ) -> Bound<'a> {
-        let mut statement = Bound::new(format!("UPDATE {} SET ", self.table));
+        let version = version(targets);
         for (index, target) in changed(targets).enumerate() {
             let (comma, name) = (if index == 0 { "" } else { ", " }, &target.quoted);
+            statement.push(&format!("{comma}{name} = "));
+            if let Some(version) = version {
+                statement
+                    .push(&format!("CASE WHEN {} > CAST(", version.quoted))
+                    .bind(self.dialect, version.value(row), version.kind)
+                    .push(&format!(" AS {version_type}) THEN {name} ELSE "));
+            }
             statement
-                .push(&format!(
-                    "{comma}{name} = CASE WHEN {} > CAST(",
-                    version.quoted
-                ))
-                .bind(self.dialect, version.value(row), version.kind)
-                .push(&format!(" AS {of_type}) THEN {name} ELSE "))
                 .bind(self.dialect, target.value(row), target.kind)
-                .push(" END");
+                .push(if version.is_some() { " END" } else { "" });
         }
         statement.push(" WHERE ");
         self.list(&mut statement, keys(targets), row, " AND ", true);
@@ -342,10 +327,7 @@ impl Write<'_> {
         );
         let mut statements = Vec::new();
         for row in rows {
-            let mut statement = match version(targets) {
-                None => self.update(targets, row),
-                Some(version) => self.update_unless_newer(targets, (version, version_type), row),
-            };
+            let mut statement = self.update(targets, version_type, row);
             statement
                 .sql
                 .to_mut()
@@ -418,10 +400,11 @@ impl Write<'_> {
     ) -> Result<u64, Fault> {
         let mut count = 0_u64;
         for row in rows {
-            count = count.saturating_add(match session.change(self.update(targets, row)).await? {
-                0 => session.change(self.insert(targets, &[row])).await?,
-                found => found,
-            });
+            count =
+                count.saturating_add(match session.change(self.update(targets, "", row)).await? {
+                    0 => session.change(self.insert(targets, &[row])).await?,
+                    found => found,
+                });
         }
         Ok(count)
     }
