@@ -281,12 +281,8 @@ pub(super) async fn run(
     token: &str,
     args: &[&str],
 ) -> Result<Result<String, String>> {
-    let cli = guarded.cluster.cli();
-    let output = cli
-        .command(args)
-        .env("TIDEMILL_TOKEN", token)
-        .output()
-        .await?;
+    let cli = guarded.cluster.cli().with_token(token);
+    let output = cli.command(args).output().await?;
     Ok(match output.status.success() {
         true => Ok(String::from_utf8(output.stdout)?.trim().to_owned()),
         false => Err(String::from_utf8(output.stderr)?),
