@@ -10,9 +10,7 @@ mod session;
 mod sockets;
 mod wire;
 
-use std::sync::atomic::Ordering::SeqCst;
-
-use std::time::Duration;
+use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
 use serde_json::json;
 use tidemill_connector::{Call, Connector, Endpoint, Fault, Reply, Verdict};
