@@ -214,7 +214,7 @@ impl Visit {
         {
             return Ok(wrong(None));
         }
-        let data = match form::read(&question.fields, sent) {
+        let data = match form::read(words, &question.fields, sent) {
             Ok(data) => data,
             Err(field) => return Ok(wrong(Some((sent, field)))),
         };

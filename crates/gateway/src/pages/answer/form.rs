@@ -39,6 +39,10 @@ pub(super) fn inputs(
             Some(FieldType::Number | FieldType::Integer) => {
                 // An input for numbers would swallow the comma of `150,50` while somebody types it.
                 let input = label(html.raw("<label>"), words, field).raw("<input type=\"text\"");
+                let value = match entered {
+                    Some(_) => value,
+                    None => value.replace('.', words.decimal_mark),
+                };
                 named(input, field)
                     .raw(" value=\"")
                     .text(&value)
@@ -58,9 +62,13 @@ pub(super) fn inputs(
 
 /// Adds the description of a field, or else its name.
 fn label(html: Html, words: &Words, field: &FormField) -> Html {
-    let is_json = matches!(field.r#type.as_str(), "object" | "array");
+    let format = match FieldType::named(&field.r#type) {
+        Some(FieldType::Object | FieldType::Array) => " (JSON)",
+        Some(FieldType::Number) => words.number,
+        _ => "",
+    };
     html.text(shown_name(field))
-        .raw(if is_json { " (JSON)" } else { "" })
+        .text(format)
         .text(if field.optional { words.optional } else { "" })
 }
 
@@ -87,7 +95,11 @@ fn is_required(field: &FormField) -> bool {
 
 /// Returns the entered values as a JSON object. Empty inputs without a default are left out.
 /// Fails with the label of the first wrong field.
-pub(super) fn read<'f>(fields: &'f [FormField], entered: &Query) -> Result<Value, &'f str> {
+pub(super) fn read<'f>(
+    words: &Words,
+    fields: &'f [FormField],
+    entered: &Query,
+) -> Result<Value, &'f str> {
     let mut members = Map::new();
     for field in fields {
         // The page shows the default. If a person has deleted it, the answer must not contain it.
@@ -98,17 +110,24 @@ pub(super) fn read<'f>(fields: &'f [FormField], entered: &Query) -> Result<Value
             None if !is_required(field) => continue,
             text => FieldType::named(&field.r#type).zip(text),
         };
-        let value = value.and_then(|(kind, text)| value_of(kind, text));
+        let value = value.and_then(|(kind, text)| value_of(words, kind, text));
         members.insert(field.name.clone(), value.ok_or_else(|| shown_name(field))?);
     }
     Ok(Value::Object(members))
 }
 
-fn value_of(kind: FieldType, text: &str) -> Option<Value> {
+fn value_of(words: &Words, kind: FieldType, text: &str) -> Option<Value> {
     if kind == FieldType::String {
         // Browsers send each line break as two characters.
         return Some(text.replace("\r\n", "\n").into());
     }
+    let is_number = matches!(kind, FieldType::Number | FieldType::Integer);
+    let mark = if is_number { words.decimal_mark } else { "." };
+    // In German, `1.500` is one thousand five hundred.
+    if mark != "." && text.contains('.') {
+        return None;
+    }
+    let text = &text.replace(mark, ".");
     if lost_integer(text.as_bytes()).is_some() {
         return None;
     }
@@ -121,7 +140,7 @@ fn value_of(kind: FieldType, text: &str) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::HeaderMap;
+    use axum::http::{HeaderMap, header::ACCEPT_LANGUAGE};
     use serde_json::json;
 
     use super::*;
@@ -154,7 +173,27 @@ mod tests {
             ("ok=true&sum=150%2C50", Err("sum")),
         ] {
             let entered = Query::parse(sent).expect("a form");
-            assert_eq!(read(&fields, &entered), expected, "{sent}");
+            let english = Words::of(&HeaderMap::new());
+            assert_eq!(read(english, &fields, &entered), expected, "{sent}");
+        }
+    }
+
+    #[test]
+    fn german_page_has_numbers_with_a_comma() {
+        let wanted = (ACCEPT_LANGUAGE, "de".parse().expect("a header"));
+        let german = Words::of(&HeaderMap::from_iter([wanted]));
+        let fields = [FormField {
+            default_json: "1.125".to_owned(),
+            ..field("sum", "number")
+        }];
+        let page = inputs(Html::default(), german, &fields, None);
+        assert!(page.0.contains("value=\"1,125\""));
+        for (sent, expected) in [
+            ("sum=150%2C50", Ok(json!({"sum": 150.5}))),
+            ("sum=1.500", Err("sum")),
+        ] {
+            let entered = Query::parse(sent).expect("a form");
+            assert_eq!(read(german, &fields, &entered), expected, "{sent}");
         }
     }
 
@@ -182,6 +221,7 @@ mod tests {
             ..field("note", "string")
         }];
         let entered = Query::parse("note=").expect("a form");
-        assert_eq!(read(&fields, &entered), Ok(json!({"note": ""})));
+        let english = Words::of(&HeaderMap::new());
+        assert_eq!(read(english, &fields, &entered), Ok(json!({"note": ""})));
     }
 }

@@ -5,6 +5,8 @@ use axum::http::{HeaderMap, header::ACCEPT_LANGUAGE};
 /// The texts in one language.
 pub(super) struct Words {
     pub language: &'static str,
+    pub decimal_mark: &'static str,
+    pub number: &'static str,
     pub yes: &'static str,
     pub no: &'static str,
     pub optional: &'static str,
@@ -31,6 +33,8 @@ pub(super) struct Words {
 
 static ENGLISH: Words = Words {
     language: "en",
+    decimal_mark: ".",
+    number: " (a number, such as 1500.50)",
     yes: "Yes",
     no: "No",
     optional: " (optional)",
@@ -57,6 +61,8 @@ static ENGLISH: Words = Words {
 
 static GERMAN: Words = Words {
     language: "de",
+    decimal_mark: ",",
+    number: " (eine Zahl, etwa 1500,50)",
     yes: "Ja",
     no: "Nein",
     optional: " (optional)",
