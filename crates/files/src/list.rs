@@ -66,9 +66,8 @@ pub async fn list(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
         Store::Folder(_) | Store::Sftp(_) => STILL_DEFAULT,
     });
     let wanted = pattern.name().to_owned();
-    // A share that is not mounted looks like a base without any entry.
-    let is_base = matches!(lease.store, Store::Folder(_)) && pattern.folder().is_empty();
-    let may_be_unmounted = Arc::new(AtomicBool::new(is_base));
+    // A share that is not mounted looks like a folder without any file, here or on the SFTP server.
+    let may_be_unmounted = Arc::new(AtomicBool::new(!matches!(lease.store, Store::Bucket(_))));
     let is_empty = Arc::clone(&may_be_unmounted);
     let is_wanted = move |name: &str| {
         is_empty.store(false, Relaxed);

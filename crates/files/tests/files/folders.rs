@@ -62,15 +62,19 @@ async fn file_that_is_still_being_uploaded_is_not_returned() {
 
 #[tokio::test]
 async fn share_that_is_not_mounted_forgets_nothing() {
-    let ((_share, mounted), (_empty, unmounted)) = (start().await, start().await);
-    let (fields, place) = (json!({"new": {"from": "start"}}), &mut None);
-    mounted.write("a", "").await;
-    let mut returned = Vec::new();
-    for minute in 0..5 {
-        returned.extend(mounted.poll(&fields, place, minute * 60).await.0);
-        unmounted.poll(&fields, place, minute * 60).await;
+    let ((_share, mounted), (empty, unmounted)) = (start().await, start().await);
+    for folder in ["", "share/"] {
+        let fields = json!({"path": format!("{folder}*"), "new": {"from": "start"}});
+        let (place, mut returned) = (&mut None, Vec::new());
+        mounted.write(&format!("{folder}a"), "").await;
+        for minute in 0..5 {
+            returned.extend(mounted.poll(&fields, place, minute * 60).await.0);
+            unmounted.poll(&fields, place, minute * 60).await;
+        }
+        assert_eq!(returned.len(), 1, "{folder}: {returned:?}");
+        // The mount point for the next round.
+        std::fs::create_dir_all(empty.path().join("share")).unwrap();
     }
-    assert_eq!(returned, ["a"]);
 }
 
 #[tokio::test]

@@ -118,8 +118,12 @@ async fn new_returns_each_version_once_when_it_is_still(rig: &Rig) {
     for path in ["n/a", "n/b"] {
         rig.ok("delete", json!({"path": path})).await;
     }
-    rig.poll(&fields, place, 16_000).await;
-    assert_eq!(*place, Some(json!({"returned": "", "waiting": ""})));
+    // An empty folder may be a share that is not mounted.
+    let is_bucket = !["file", "sftp"].contains(&rig.endpoint.url.scheme());
+    assert_eq!(rig.poll(&fields, place, 16_000).await, (vec![], is_bucket));
+    rig.write("n/c", "").await;
+    rig.poll(&fields, place, 20_000).await;
+    assert_eq!(place.as_ref().unwrap()["returned"], "");
 }
 
 async fn copy_move_and_delete_can_be_repeated(rig: &Rig) {
