@@ -36,6 +36,9 @@ function usualName(header) {
   return header.split('-').map(usual).join('-')
 }
 
+/** The last three come from AWS Lambda, and are ignored. */
+const ANSWER_KEYS = ['headers', 'body', 'isBase64Encoded', 'statusDescription', 'multiValueHeaders', 'cookies']
+
 /** Returns status, headers and body of the answer that a workflow has returned. */
 function answerOf(result, limits) {
   const key = isRecord(result) && ['status_code', 'statusCode'].find((name) => Object.hasOwn(result, name))
@@ -44,9 +47,11 @@ function answerOf(result, limits) {
   if (!Number.isInteger(status) || status < 200 || status > 599) {
     throw new Refused(`$.${key}: must be a whole number from 200 to 599`)
   }
-  if (!('body' in result) && Object.keys(result).some((name) => ![key, 'headers', 'isBase64Encoded'].includes(name))) {
-    // Probably the JSON of an API, which would be lost.
-    throw new Refused(`$.body: is missing: an object with \`${key}\` is an answer, so put your data into its \`body\``)
+  const other = Object.keys(result).find((name) => name !== key && !ANSWER_KEYS.includes(name))
+  if (other !== undefined) {
+    // Probably data of an API or a caller. It would be lost, and whoever has sent `body` would choose the whole result.
+    const reason = `an object with \`${key}\` is an answer, so put your data into its \`body\``
+    throw new Refused(`${member('$', other)}: would be lost: ${reason}`)
   }
   let body = result.body
   if (result.isBase64Encoded === true && typeof body === 'string') {

@@ -46,6 +46,10 @@ def usual_name(header):
     return "-".join("GitHub" if part == "github" else part.capitalize() for part in header.split("-"))
 
 
+# The last three come from AWS Lambda, and are ignored.
+ANSWER_KEYS = ("headers", "body", "isBase64Encoded", "statusDescription", "multiValueHeaders", "cookies")
+
+
 def answer_of(result, limits):
     """Returns status, headers and body of the answer that a workflow has returned."""
     if not isinstance(result, (dict, collections.abc.Mapping)):
@@ -59,9 +63,10 @@ def answer_of(result, limits):
         status = int(status)
     if not isinstance(status, int) or isinstance(status, bool) or not 200 <= status <= 599:
         raise Refused(f"$.{key}: must be a whole number from 200 to 599")
-    if "body" not in result and result.keys() - {key, "headers", "isBase64Encoded"}:
-        # Probably the JSON of an API, which would be lost.
-        raise Refused(f"$.body: is missing: a dict with `{key}` is an answer, so put your data into its `body`")
+    for name in result:
+        # Probably data of an API or a caller. It would be lost, and whoever has sent `body` would choose the whole result.
+        if name != key and name not in ANSWER_KEYS:
+            raise Refused(f"{member('$', name)}: would be lost: a dict with `{key}` is an answer, so put your data into its `body`")
     if result.get("isBase64Encoded") is True and isinstance(body, (str, bytes)):
         try:
             # Without `validate`, Python drops unknown characters, such as those of the alphabet for URLs.

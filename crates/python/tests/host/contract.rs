@@ -203,7 +203,14 @@ async fn refused_results_name_their_place() {
             "$.status_code: must be a whole number from 200 to 599",
         ),
         ("{'status_code': 99}", "$.status_code: must be"),
-        ("{'status_code': 200, 'items': [1]}", "$.body: is missing"),
+        (
+            "{'status_code': 200, 'items': [1]}",
+            "$.items: would be lost",
+        ),
+        (
+            "{'status_code': 200, 'body': {'ok': True}, 'ok': False}",
+            "$.ok: would be lost",
+        ),
         (
             "{'statusCode': 200, 'isBase64Encoded': True, 'body': 'a'}",
             "$.body: must be Base64",

@@ -160,6 +160,11 @@ async fn each_way_to_fail_has_its_code() {
             "RESULT",
             "the result has 68,157,442 bytes",
         ),
+        (
+            "return { statusCode: 200, body: { ok: true }, ok: false }",
+            "RESULT",
+            "$.ok: would be lost",
+        ),
         ("settings.a = NaN", "SETTINGS", "setting a: NaN is no JSON"),
         (
             "delete settings.token",
