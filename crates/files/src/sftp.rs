@@ -175,14 +175,15 @@ impl Sftp {
         if result != Ok(true) {
             // If the connection is lost, a later attempt deletes the file.
             let _ = self.delete(&temporary).await;
+            return result;
         }
-        result
+        self.sync_folder(target.path.folder()).await.map(|()| true)
     }
 
     pub async fn rename(&self, from: &FilePath, target: &Target<'_>) -> Result<bool, Fault> {
         self.create_folder(target.path.folder()).await?;
         match self.try_rename(from, target).await {
-            Ok(()) => Ok(true),
+            Ok(()) => self.sync_folder(target.path.folder()).await.map(|()| true),
             Err(Error::Status(_)) => Ok(false),
             Err(error) => Err(fault(from, &error)),
         }
@@ -304,6 +305,27 @@ impl Sftp {
             Ok(())
         };
         self.close(path, handle, writing.await).await
+    }
+
+    /// Makes a new name outlast a power cut, if the server can. A refusal is no fault: Windows opens no folders, nor may an
+    /// account that can only upload.
+    async fn sync_folder(&self, folder: &str) -> Result<(), Fault> {
+        if !self.can_sync {
+            return Ok(());
+        }
+        let syncing = async {
+            let (path, none) = (self.full(folder), FileAttributes::empty());
+            let opened = self
+                .session
+                .ask(|raw| raw.open(path, OpenFlags::READ, none));
+            let handle = &opened.await?.handle;
+            let synced = self.session.ask(|raw| raw.fsync(handle)).await;
+            self.session.ask(|raw| raw.close(handle)).await.and(synced)
+        };
+        match syncing.await {
+            Ok(_) | Err(Error::Status(_)) => Ok(()),
+            Err(error) => Err(fault(folder, &error)),
+        }
     }
 
     /// Gives a finished upload its name. Returns false if the target exists and must stay.

@@ -291,3 +291,10 @@ async fn sftp_keeps_a_file_that_arrives_during_an_upload() {
     assert_eq!(rig.text("a").await, "theirs");
     assert_eq!(entries(&server.folder), ["a"]);
 }
+
+#[tokio::test]
+async fn sftp_syncs_the_name_of_a_new_file() {
+    let (server, rig) = start_odd("forgetful").await;
+    rig.ok("write", json!({"path": "a", "text": "ours"})).await;
+    assert_eq!(entries(&server.folder), ["a"]);
+}
