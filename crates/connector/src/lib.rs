@@ -106,6 +106,8 @@ pub struct Reply {
     pub next: Option<Value>,
     /// Set if the place of `new` has moved. It is stored in the same batch as the messages, for all later executions.
     pub place: Option<Value>,
+    /// What a person who looks at the step must know. It is not part of the messages, on which later idempotency keys depend.
+    pub remark: Option<&'static str>,
 }
 
 impl Reply {

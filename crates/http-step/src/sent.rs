@@ -148,6 +148,11 @@ impl Sent {
         self.facts.insert("answer".into(), answer);
     }
 
+    /// Shows what a connector says about its attempt.
+    pub(crate) fn add_remark(&mut self, remark: &str) {
+        self.facts.insert("remark".into(), remark.into());
+    }
+
     /// Converts the request for the partition's leader.
     #[must_use]
     pub fn into_peer(self) -> SentRequest {

@@ -18,6 +18,9 @@ use crate::{
 const ADVICE: &str = "Look into the database before you run the step again. With `idempotencyTable` in the connection, \
                       Tidemill finds that out itself for future steps, but not for this one";
 
+const RAN_NOTHING: &str =
+    "Ran nothing: `idempotencyTable` has the result of an earlier attempt or execution";
+
 pub trait Change: Sync {
     /// Returns whether a second run leaves the same data.
     fn is_repeatable(&self) -> bool;
@@ -75,7 +78,7 @@ pub async fn run(
         lease.end().await;
     }
     match result {
-        Ok(body) => Ok(body.into()),
+        Ok(reply) => Ok(reply),
         Err(fault) if is_demoted && !is_committing => Err(Fault {
             verdict: Verdict::Retry,
             code: fault::UNAVAILABLE,
@@ -103,7 +106,7 @@ async fn commit(
     call: &Call,
     table: Option<&Table<'_>>,
     change: &impl Change,
-) -> Result<Value, Fault> {
+) -> Result<Reply, Fault> {
     let session = lease.session();
     if let Session::MySql(mysql) = session {
         mysql.require_primary().await.map_err(before_statements)?;
@@ -111,7 +114,10 @@ async fn commit(
     if let Some(table) = table
         && let Some(stored) = table.claim(session).await.map_err(before_statements)?
     {
-        return Ok(stored);
+        return Ok(Reply {
+            remark: Some(RAN_NOTHING),
+            ..stored.into()
+        });
     }
     let body = change.apply(session).await?;
     if let Some(table) = table {
@@ -120,7 +126,7 @@ async fn commit(
     lease.is_committing = true;
     call.can_roll_back.store(false, SeqCst);
     lease.session().command("COMMIT").await?;
-    Ok(body)
+    Ok(body.into())
 }
 
 /// Gives another code to a rejection that precedes the step's statements. `SQL_REJECTED` must prove that the table was read, and

@@ -25,6 +25,7 @@ test('request of a connector does not miss an answer', () => {
     isConnector: true,
     end: 'Took 35 ms',
   })
+  expect(read({ method: 'sql.write', url: '', remark: 'Ran nothing' }).end).toBe('Ran nothing')
   expect(read({ method: 'table.write', url: '' })).toMatchObject({ line: 'table.write', end: '' })
 })
 

@@ -23,6 +23,8 @@ interface Facts {
   /** Size of the body, if only its beginning is there. */
   bodyBytes?: number
   answer?: unknown
+  /** What a connector says about its attempt. */
+  remark?: string
 }
 
 /** Returns the facts about a request, which the server sends as a message. */
@@ -32,7 +34,7 @@ export function sentRequest({ metadata }: Message): SentRequest {
   if (facts.method.includes('.')) {
     const took = facts.durationMs !== undefined && `Took ${duration(facts.durationMs)}`
     const size = facts.bodyBytes !== undefined && `The fields had ${facts.bodyBytes.toLocaleString('en-US')} bytes`
-    const end = [took, size].filter(Boolean).join(' · ')
+    const end = [took, size, facts.remark].filter(Boolean).join(' · ')
     return { line: `${facts.method} ${facts.url}`.trim(), isConnector: true, end }
   }
   const after = facts.durationMs === undefined ? '' : ` after ${duration(facts.durationMs)}`

@@ -121,7 +121,12 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         }
         shown.took(begun.elapsed());
         let fault = match reply {
-            Ok(reply) => return self.replied(step, plan, input, reply).await,
+            Ok(reply) => {
+                if let Some(remark) = reply.remark {
+                    shown.add_remark(remark);
+                }
+                return self.replied(step, plan, input, reply).await;
+            }
             Err(fault) => fault,
         };
         // Only a statement runs after the table has shown that no earlier attempt took effect.

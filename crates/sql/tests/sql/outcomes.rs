@@ -22,9 +22,13 @@ pub async fn idempotency_table_makes_cut_commits_exact(db: &Database) {
     endpoint.idempotency_table = "tidemill_steps".into();
     // Four attempts of one step run at once, and all find the table missing.
     let first = payment(&endpoint, 0);
+    let mut skipped = 0;
     for reply in join_all((0..4).map(|_| db.run(&first))).await {
-        assert_eq!(reply.unwrap().body, json!({"count": 1, "rows": [{"n": 0}]}));
+        let reply = reply.unwrap();
+        assert_eq!(reply.body, json!({"count": 1, "rows": [{"n": 0}]}));
+        skipped += usize::from(reply.remark.is_some());
     }
+    assert_eq!(skipped, 3);
     for n in 1..=200 {
         cutter.cut_next([Cut::Before, Cut::After][n % 2]);
         let mut call = payment(&endpoint, n);
