@@ -356,7 +356,7 @@ impl Partition {
         let now = self.writes.now();
         let due = now.plus_millis(after_ms);
         self.change_step(id, |step| {
-            note_attempt(step, now, "REBOUND", reason);
+            note_attempt(step, now, super::failure::REBOUND, reason);
             step.state = StepState::RetryWait;
             step.completed_attempt = step.attempt;
             step.due_at = Some(due);

@@ -23,6 +23,8 @@ use crate::{
 
 /// The code of an attempt that the leader has ended, because it has exceeded the timeout of its node.
 pub(super) const TIMEOUT: &str = "TIMEOUT";
+/// The code of an attempt whose worker has asked for a later one, for example to sleep.
+pub(super) const REBOUND: &str = "REBOUND";
 /// The code of a step that the leader has ended, because too many of its attempts were lost.
 pub(super) const LEASES_LOST: &str = "LEASES_LOST";
 
@@ -161,6 +163,7 @@ pub(super) fn note_attempt(step: &mut StepRow, now: Timestamp, code: &str, messa
         code: code.to_owned(),
         message: cut(message.to_owned(), ATTEMPT_MESSAGE_BYTES_MAX),
         log: std::mem::take(&mut step.log),
+        moved_rebound_ms: 0,
     });
 }
 

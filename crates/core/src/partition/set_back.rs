@@ -19,6 +19,7 @@ use tidemill_types::{FlowId, Timestamp, limits::SIGNAL_KEPT_MS_MAX};
 
 use super::{
     Partition,
+    failure::REBOUND,
     timers::{culprit_of, first_of},
 };
 use crate::{
@@ -131,22 +132,19 @@ impl Partition {
                 }
                 Ok(())
             }
-            TimerKind::ExecutionTimeout | TimerKind::Wait => {
-                if let Some((_, ms)) = self.measured_by(timer, rows)?
-                    && timer.due > now.plus_millis(ms)
+            TimerKind::ExecutionTimeout | TimerKind::Wait | TimerKind::Retry => {
+                if let Some((_, ms)) = self.measured_by(timer, rows)? {
+                    if timer.due > now.plus_millis(ms) {
+                        self.move_timer(timer, now.plus_millis(ms), ms);
+                    }
+                } else if timer.kind == TimerKind::Retry
+                    && self.read_step(timer.step, rows)?.is_some()
                 {
-                    self.move_timer(timer, now.plus_millis(ms));
-                }
-                Ok(())
-            }
-            TimerKind::Retry => {
-                if self.read_step(timer.step, rows)?.is_none() {
-                    return Ok(());
-                }
-                let (_, step) = self.executions.step(timer.step);
-                // The step has failed at a later time.
-                if step.started_at.is_some_and(|started_at| started_at > now) {
-                    self.fire(timer, rows)?;
+                    let (_, step) = self.executions.step(timer.step);
+                    // The step has failed at a later time.
+                    if step.started_at.is_some_and(|started_at| started_at > now) {
+                        self.fire(timer, rows)?;
+                    }
                 }
                 Ok(())
             }
@@ -192,8 +190,10 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
         let created_at = Timestamp::from_millis(timer.step.execution.created_ms());
-        if !matches!(timer.kind, TimerKind::ExecutionTimeout | TimerKind::Wait)
-            || !self.writes.had_reached(created_at)
+        if !matches!(
+            timer.kind,
+            TimerKind::ExecutionTimeout | TimerKind::Wait | TimerKind::Retry
+        ) || !self.writes.had_reached(created_at)
         {
             return Ok(false);
         }
@@ -203,13 +203,13 @@ impl Partition {
         let due = begun_at.plus_millis(ms);
         let is_early = (begun_at..due).contains(&self.writes.now());
         if is_early {
-            self.move_timer(timer, due);
+            self.move_timer(timer, due, ms);
         }
         Ok(is_early)
     }
 
-    /// Returns the earliest time at which a wait or a timeout can have begun, and its duration in milliseconds. Returns `None` if it
-    /// has ended, or if it waits for a time that somebody has chosen.
+    /// Returns the earliest time at which a wait, a rebound or a timeout can have begun, and its duration in milliseconds. Returns
+    /// `None` if it has ended, if it waits for a time that somebody has chosen, and for the pause before a retry.
     fn measured_by(
         &mut self,
         timer: Timer,
@@ -223,7 +223,17 @@ impl Partition {
             let timeout_ms = self.executions[id].plan.timeout_ms;
             return Ok(timeout_ms.map(|ms| (Timestamp::from_millis(id.created_ms()), ms)));
         }
-        if self.read_step(timer.step, rows)? != Some(StepState::Running) {
+        let state = self.read_step(timer.step, rows)?;
+        if timer.kind == TimerKind::Retry && state == Some(StepState::RetryWait) {
+            let (_, step) = self.executions.step(timer.step);
+            let last = step.attempts.last();
+            let rebound = last.filter(|last| last.number == step.attempt && last.code == REBOUND);
+            return Ok(rebound.map(|last| match last.moved_rebound_ms {
+                0 => (last.ended_at, timer.due.millis_since(last.ended_at)),
+                ms => (last.ended_at, ms),
+            }));
+        }
+        if timer.kind == TimerKind::Retry || state != Some(StepState::Running) {
             return Ok(None);
         }
         let (execution, step) = self.executions.step(timer.step);
@@ -236,14 +246,19 @@ impl Partition {
         })
     }
 
-    /// Changes the end of a wait or a timeout that [`measured_by`](Self::measured_by) has found.
-    fn move_timer(&mut self, timer: Timer, due: Timestamp) {
+    /// Changes the end of a timer for which [`measured_by`](Self::measured_by) has found the duration `ms`.
+    fn move_timer(&mut self, timer: Timer, due: Timestamp, ms: u64) {
         let id = timer.step.execution;
         if timer.kind == TimerKind::ExecutionTimeout {
             self.executions[id].row.deadline = Some(due);
             self.touch(id);
         } else {
-            self.change_step(timer.step, |step| step.due_at = Some(due));
+            self.change_step(timer.step, |step| {
+                step.due_at = Some(due);
+                if let (TimerKind::Retry, Some(last)) = (timer.kind, step.attempts.last_mut()) {
+                    last.moved_rebound_ms = ms;
+                }
+            });
         }
         self.remove_timer(timer);
         self.add_timer(Timer { due, ..timer });

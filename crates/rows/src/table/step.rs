@@ -80,6 +80,8 @@ stored! {
         message: String = 6,
         /// Number of the message with its log, plus 1; 0 if there is none.
         log: u32 = 7,
+        /// The length of its rebound or sleep in milliseconds, if a set-back of the time has moved the end. Otherwise 0.
+        moved_rebound_ms: u64 = 8,
     }
 }
 

@@ -258,6 +258,25 @@ fn clock_that_was_behind_ends_no_wait_and_no_timeout_early() {
 }
 
 #[test]
+fn sleep_of_code_keeps_its_length_when_the_time_is_set_back() {
+    // The clock was ahead, or it is behind until it is corrected.
+    for corrected_by_ms in [0, 3 * DAY_MS] {
+        let mut bench = Bench::with_worker(100);
+        let flow = bench.arm(&chain(1));
+        bench.start(flow, json!(1));
+        let (name, after_ms) = ("trial".to_owned(), 2 * DAY_MS);
+        let task = bench.take().task;
+        bench.complete(task, Outcome::Sleep { name, after_ms });
+        bench.set_back(3 * DAY_MS);
+        bench.advance(corrected_by_ms);
+        bench.advance(after_ms - MINUTE_MS);
+        assert!(bench.grants.is_empty(), "{corrected_by_ms}");
+        bench.advance(2 * MINUTE_MS);
+        assert_eq!(bench.take().checkpoints, 1);
+    }
+}
+
+#[test]
 fn occurrence_that_the_ledger_has_forgotten_does_not_fire_again() {
     let mut bench = Bench::with_config(PartitionConfig {
         ledger_kept_ms: 60 * MINUTE_MS,
