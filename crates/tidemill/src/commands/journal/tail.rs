@@ -76,7 +76,12 @@ impl Tail {
         }
         let mut existing = Vec::new();
         for head in &wanted {
-            existing.extend(self.existing(&client, head).await?);
+            // The time of a partition may have been set back, but its records must keep their order.
+            let mut latest = i64::MIN;
+            for record in self.existing(&client, head).await? {
+                latest = latest.max(record.at_us);
+                existing.push((latest, record));
+            }
         }
         // Without a number, the caller may expect records from the beginning.
         if self.from.is_none() && self.last.unwrap_or_else(|| self.last_default()) == 0 {
@@ -85,8 +90,8 @@ impl Tail {
                 context.output.note(note);
             }
         }
-        existing.sort_by_key(|record| (record.at_us, record.partition, record.seq));
-        for record in &existing {
+        existing.sort_by_key(|(at_us, record)| (*at_us, record.partition, record.seq));
+        for (_, record) in &existing {
             print(context, record)?;
         }
         if self.follow {
