@@ -195,6 +195,7 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
         keeps_place: keeps_place(node),
         has_pages: has_pages(node),
         loses_its_file: false,
+        ignores_error_edges: false,
     }
 }
 

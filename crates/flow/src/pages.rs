@@ -1,5 +1,7 @@
 //! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use tidemill_types::flow::{FlowNode, Join, On};
 
@@ -70,32 +72,80 @@ fn has_items(node: &FlowNode) -> bool {
         && (of_pages.is_some() || node.fields.get("items") == Some(&Value::Bool(true)))
 }
 
-/// Keeps a file until all its pages are read. Sets [`PlanNode::loses_its_file`], and [`PlanNode::page_waits_for`] of each node that
-/// removes a file.
+/// The nodes that come after a read of a file. Each list has a flag for each node.
+pub(crate) struct AfterRead {
+    /// The nodes that the pages can reach, and the read itself.
+    pub pages: Vec<bool>,
+    /// The nodes that an error edge of the read can reach.
+    pub errors: Vec<bool>,
+    /// Whether the pages lead to a removal, and an error edge of the read leads to none. It would end the list, and the earlier
+    /// pages would then remove the file with its unread rows.
+    pub ignores_error_edges: bool,
+}
+
+impl AfterRead {
+    /// `edges` has the source, the target and the kind of each edge.
+    pub fn of(read: usize, nodes: &[FlowNode], edges: &[(usize, usize, On)]) -> Self {
+        let others = edges.iter().filter(|edge| edge.0 != read && edge.1 != read);
+        let graph = Digraph::new(nodes.len(), others.map(|edge| (edge.0, edge.1)));
+        let targets = |is_error: bool| {
+            let own = edges
+                .iter()
+                .filter(move |edge| edge.0 == read && (edge.2 == On::Error) == is_error);
+            own.map(|edge| edge.1)
+        };
+        let has_removal = |reached: &[bool]| {
+            reached
+                .iter()
+                .zip(nodes)
+                .any(|(is_reached, node)| *is_reached && removes_file(node))
+        };
+        let pages = graph.reachable(targets(false).chain([read]));
+        Self {
+            ignores_error_edges: has_removal(&pages)
+                && targets(true).any(|target| !has_removal(&graph.reachable([target]))),
+            errors: graph.reachable(targets(true)),
+            pages,
+        }
+    }
+}
+
+/// Keeps a file until all its pages are handled. Sets [`PlanNode::page_waits_for`] of each node that removes a file.
 fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
     let all = 0..nodes.len();
-    let mut reads = all
-        .clone()
-        .filter(|at| reads_table_of_file(&written[*at]))
-        .peekable();
-    if reads.peek().is_none() {
+    let reads = all.clone().filter(|at| reads_table_of_file(&written[*at]));
+    let removes = |at: &usize| removes_file(&written[*at]);
+    if reads.clone().next().is_none() {
         return;
     }
-    let edges = edges.iter().filter(|edge| edge.on != On::Error);
-    let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));
-    let graph = Digraph::new(all.len(), edges);
-    for read in reads {
-        let reached = graph.reachable([read]);
-        for removal in all
-            .clone()
-            .filter(|at| reached[*at] && removes_file(&written[*at]))
-        {
-            nodes[read].loses_its_file = true;
-            // A join waits for the pages anyway.
-            if nodes[removal].join != Join::All {
-                nodes[removal].page_waits_for.push(NodeIndex(read as u32));
-            }
+    let edges: Vec<_> = edges
+        .iter()
+        .map(|edge| (edge.source.index(), edge.target.index(), edge.on))
+        .collect();
+    let reads: Vec<_> = reads
+        .map(|read| (read, AfterRead::of(read, written, &edges)))
+        .collect();
+    let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
+    for removal in all.clone().filter(removes) {
+        let (before, later) = (graph.upstream(removal), graph.reachable([removal]));
+        // No two removals may wait for each other.
+        let takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);
+        let mut waits_for = BTreeSet::new();
+        for (read, after) in reads.iter().filter(|(_, after)| after.pages[removal]) {
+            nodes[*read].loses_its_file = true;
+            nodes[*read].ignores_error_edges = after.ignores_error_edges;
+            let on_the_way = |at: &usize| after.pages[*at] && !later[*at] && !removes(at);
+            waits_for.extend(before.iter().copied().filter(on_the_way).chain([*read]));
+            // A bad file must be moved away before its good pages delete it.
+            waits_for.extend(
+                all.clone()
+                    .filter(|at| after.errors[*at] && !takes_bad_files),
+            );
         }
+        nodes[removal].page_waits_for = waits_for
+            .into_iter()
+            .map(|at| NodeIndex(at as u32))
+            .collect();
     }
 }
 

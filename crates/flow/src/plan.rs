@@ -121,7 +121,7 @@ pub struct PlanNode {
     /// them has steps left.
     pub upstream: Vec<NodeIndex>,
     /// The later nodes that must have no steps left before this one reads its next page, sorted. Empty if order does not matter.
-    /// For a node that removes a file, the earlier nodes that must have read all their pages.
+    /// For a node that removes a file, the nodes that must have finished with its pages.
     pub page_waits_for: Vec<NodeIndex>,
     /// The expression of a `transform` or `respond` node (`fields.expression`), or the one that computes the end of a
     /// `wait` (`fields.until`).
@@ -146,6 +146,8 @@ pub struct PlanNode {
     pub has_pages: bool,
     /// Whether the node reads a file in pages, and a later node removes a file.
     pub loses_its_file: bool,
+    /// Whether the further pages of such a node follow no error edge, because the file would be removed with its unread rows.
+    pub ignores_error_edges: bool,
 }
 
 impl PlanNode {

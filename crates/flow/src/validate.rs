@@ -5,6 +5,7 @@
 
 mod builtins;
 mod input;
+mod removals;
 mod topology;
 mod wait_for;
 mod webhook;

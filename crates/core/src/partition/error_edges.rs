@@ -41,8 +41,7 @@ impl Partition {
     pub(super) fn has_error_edge(&self, id: StepId) -> bool {
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
-        // The edge would end the list, and the earlier pages would then remove the file with its unread rows.
-        let keeps_file = node.loses_its_file && !step.place.is_empty();
+        let keeps_file = node.ignores_error_edges && !step.place.is_empty();
         let mut edges = node.outgoing.iter();
         !keeps_file && edges.any(|edge| execution.plan.edges[edge.index()].on == On::Error)
     }

@@ -13,7 +13,10 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, StepId, limits::PAGE_WAITS_AT_STEPS};
 
-use super::{Partition, joins::count_at, routing::COMPARISONS_PER_FUEL, steps::error, work::tier};
+use super::{
+    Partition, execution::Execution, joins::count_at, routing::COMPARISONS_PER_FUEL, steps::error,
+    work::tier,
+};
 
 /// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
 const CALLS_PER_STEP: u32 = 100;
@@ -45,24 +48,50 @@ impl Lists {
             count_at(&mut self.dead, (step.list, step.node), was[1], is[1]);
         }
     }
-
-    /// Returns a node at which an earlier page is dead. With `new`, the next execution would read on anyway.
-    fn dead_page_at(&self, list: u32, paged: &PlanNode) -> Option<u32> {
-        earlier_page_at(&self.dead, list, paged).filter(|_| !paged.keeps_place)
-    }
 }
 
-/// Returns a node with steps of a list in `counts` that the next page of `paged` must not overtake.
-fn earlier_page_at(counts: &BTreeMap<(u32, u32), u32>, list: u32, paged: &PlanNode) -> Option<u32> {
-    let mut nodes = counts
-        .range((list, 0)..=(list, u32::MAX))
-        .map(|(key, _)| key.1);
-    nodes.find(|node| {
-        paged
-            .page_waits_for
-            .binary_search(&NodeIndex(*node))
-            .is_ok()
-    })
+impl Execution {
+    /// Returns the numbers of the live steps of a list by node, or those of the dead ones. A step after a join has the list 0, which
+    /// stands for all steps.
+    fn steps_of(&self, list: u32, are_dead: bool) -> impl Iterator<Item = (u32, u32)> {
+        let (of_lists, of_all) = match are_dead {
+            true => (&self.lists.dead, &self.dead_at),
+            false => (&self.lists.live, &self.live_at),
+        };
+        let own = of_lists.range((list, 0)..=(list, u32::MAX));
+        let all = of_all.iter().take_while(move |_| list == 0);
+        own.map(|((_, node), count)| (*node, *count))
+            .chain(all.map(|(node, count)| (*node, *count)))
+    }
+
+    /// Returns a node with live or with dead steps of a list that a step of `held` must not overtake.
+    fn earlier_page_at(&self, list: u32, held: &PlanNode, are_dead: bool) -> Option<u32> {
+        let mut nodes = self.steps_of(list, are_dead).map(|(node, _)| node);
+        nodes.find(|node| held.page_waits_for.binary_search(&NodeIndex(*node)).is_ok())
+    }
+
+    /// Returns a node at which an earlier page is dead. With `new`, the next execution would read on anyway.
+    fn dead_page_at(&self, list: u32, held: &PlanNode) -> Option<u32> {
+        self.earlier_page_at(list, held, true)
+            .filter(|_| !held.keeps_place)
+    }
+
+    /// Returns how many of the `held` steps of a list and node may go on now, and whether they must die.
+    fn due_pages(&self, (list, at): (u32, u32), held: usize) -> (usize, bool) {
+        let node = self.node(at);
+        if self.earlier_page_at(list, node, false).is_some() {
+            return (0, false);
+        }
+        let stops = self.dead_page_at(list, node).is_some();
+        if stops || !node.is_held_removal() {
+            return (held, stops);
+        }
+        // Each page removes the same file. At the same time, they would take it away from each other.
+        let is_quiet = self
+            .steps_of(list, false)
+            .any(|live| live == (at, held as u32));
+        (usize::from(is_quiet), false)
+    }
 }
 
 impl Partition {
@@ -92,9 +121,7 @@ impl Partition {
     /// execution can fail, and a redrive continues in order. It follows no error edge, because that would end the list.
     pub(super) fn hold_or_stop_page(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        let dead = execution
-            .lists
-            .dead_page_at(step.list, execution.node(step.node));
+        let dead = execution.dead_page_at(step.list, execution.node(step.node));
         let Some(node) = dead.filter(|_| !self.is_redriving(id.execution)) else {
             return self.hold_page(id);
         };
@@ -140,11 +167,10 @@ impl Partition {
         let room = (held_steps + PAGE_WAITS_AT_STEPS as usize).saturating_sub(working);
         let compared = held.len() * execution.live_at.len();
         let mut released = Vec::new();
-        held.retain(|(list, node), steps| {
-            let (lists, node) = (&execution.lists, execution.node(*node));
-            if released.len() < room && earlier_page_at(&lists.live, *list, node).is_none() {
-                let stops = lists.dead_page_at(*list, node).is_some();
-                let steps = steps.drain(..steps.len().min(room - released.len()));
+        held.retain(|key, steps| {
+            if released.len() < room {
+                let (due, stops) = execution.due_pages(*key, steps.len());
+                let steps = steps.drain(..due.min(room - released.len()));
                 released.extend(steps.map(|(step, row)| (step, row, stops)));
             }
             !steps.is_empty()

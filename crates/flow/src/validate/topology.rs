@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemill_types::flow::{Edge, FlowDocument, FlowNode, Join, On};
+use tidemill_types::flow::{FlowDocument, FlowNode, Join, On};
 
 use crate::Builtin;
 use crate::graph::Digraph;
-use crate::pages::{has_pages, reads_table_of_file, removes_file, replaces_one_file};
+use crate::pages::{has_pages, replaces_one_file};
 use crate::problem::{Problem, child, code};
 use crate::read::quoted;
 
@@ -28,7 +28,8 @@ pub(super) fn check(doc: &FlowDocument) -> Vec<Problem> {
     topology.check_roots();
     topology.check_cycles();
     topology.check_pages();
-    topology.check_removals();
+    let removals = super::removals::check(doc, &topology.edges);
+    topology.problems.extend(removals);
     topology.problems
 }
 
@@ -122,55 +123,6 @@ impl<'d> Topology<'d> {
                 ));
             }
         }
-    }
-
-    /// Warns about the removals of a file that the engine lets run although rows of its table may be lost.
-    fn check_removals(&mut self) {
-        let (nodes, all) = (self.nodes(), &self.doc.graph.edges);
-        let removals: Vec<usize> = (0..nodes.len())
-            .filter(|at| removes_file(&nodes[*at]))
-            .collect();
-        if removals.is_empty() {
-            return;
-        }
-        let along = |keep: fn(&Edge) -> bool| {
-            let edges = self.edges.iter().filter(|edge| keep(&all[edge.2]));
-            Digraph::new(nodes.len(), edges.map(|edge| (edge.0, edge.1)))
-        };
-        let (whole, successes) = (along(|_| true), along(|edge| edge.on != On::Error));
-        let certain = along(|edge| edge.on != On::Error && edge.config.condition.is_none());
-        let mut losses = BTreeMap::new();
-        for read in (0..nodes.len()).filter(|at| reads_table_of_file(&nodes[*at])) {
-            let (before, after) = (whole.upstream(read), whole.reachable([read]));
-            let (runs, paged) = (
-                certain.reachable(before.clone()),
-                successes.reachable([read]),
-            );
-            let handled = self.edges.iter().filter(|(source, _, position)| {
-                all[*position].on == On::Error
-                    && paged[*source]
-                    && *source != read
-                    && !removals.contains(source)
-            });
-            let incomplete = successes.reachable(handled.map(|edge| edge.0));
-            for &at in &removals {
-                let is_beside = runs[at] && !after[at] && before.binary_search(&at).is_err();
-                if incomplete[at] {
-                    let loss = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
-                                leave that edge out, and let an alert tell you";
-                    losses.insert(at, loss.to_owned());
-                } else if is_beside && nodes[at].connection_name() == nodes[read].connection_name()
-                {
-                    let name = self.name(read);
-                    let loss = format!(
-                        "it runs beside {name}, and may remove the file before its rows are read: put it after {name}"
-                    );
-                    losses.insert(at, loss);
-                }
-            }
-        }
-        let warn = |(at, loss)| Problem::warning(node_pointer(at, ""), code::CONFLICT, loss);
-        self.problems.extend(losses.into_iter().map(warn));
     }
 
     fn resolve(&mut self, edge: &str, end: &str, id: &str) -> Option<usize> {
@@ -300,7 +252,7 @@ impl<'d> Topology<'d> {
     }
 }
 
-fn node_pointer(position: usize, rest: &str) -> String {
+pub(super) fn node_pointer(position: usize, rest: &str) -> String {
     format!("/graph/nodes/{position}{rest}")
 }
 

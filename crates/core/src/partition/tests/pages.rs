@@ -341,3 +341,83 @@ graph:
     bench.succeed(good, &[json!(1)]);
     assert_eq!(bench.granted_nodes(), ["remove"]);
 }
+
+/// A flow that stores the pages of a file and deletes it. Errors of the read, of the store and of the removal move it away.
+fn drop_folder(removal: &str) -> String {
+    format!(
+        "name: h
+graph:
+  nodes:
+    - {{id: a, componentId: table, function: read, connection: f, fields: {{path: a.csv}}}}
+    - {{id: store, componentId: w, function: f}}
+    - {{id: remove, componentId: file, function: delete, connection: f, fields: {{path: a.csv}}, {removal}}}
+    - {{id: bad, componentId: file, function: move, connection: f, fields: {{path: a.csv, to: {{path: b.csv}}}}}}
+  edges: [{{source: a, target: store}}, {{source: store, target: remove}}, {{source: a, target: bad, on: error}},
+          {{source: store, target: bad, on: error}}, {{source: remove, target: bad, on: error}}]
+"
+    )
+}
+
+impl Bench {
+    /// Takes the task of a node, after checking that exactly these nodes have one.
+    fn take_of(&mut self, node: &str, granted: &[&str]) -> TaskId {
+        self.grants.sort_by_key(|grant| grant.node.clone());
+        assert_eq!(self.granted_nodes(), granted);
+        let at = self.grants.iter().position(|grant| &*grant.node == node);
+        self.grants.remove(at.expect("a task")).task
+    }
+
+    /// Starts a [`drop_folder`], and reads the first page.
+    fn with_first_page(removal: &str) -> (Self, ExecutionId) {
+        let mut bench = Self::with_worker(9);
+        let flow = bench.arm(&drop_folder(removal));
+        bench.node_worker(2, 1, 9, &[]);
+        let id = bench.start(flow, json!(1));
+        let first = bench.take().task;
+        bench.served(first, page(&[1], "two"));
+        (bench, id)
+    }
+}
+
+#[test]
+fn removals_wait_for_the_steps_on_their_way_and_run_one_by_one() {
+    let (mut bench, id) = Bench::with_first_page("");
+    let second = bench.take_of("a", &["a", "store"]);
+    bench.succeed(second, &[json!(2)]);
+    for (node, granted) in [
+        ("store", &["store", "store"][..]),
+        ("store", &["store"]),
+        ("remove", &["remove"]),
+        ("remove", &["remove"]),
+    ] {
+        let task = bench.take_of(node, granted);
+        bench.succeed(task, &[json!(1)]);
+    }
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
+}
+
+#[test]
+fn bad_file_is_moved_away_before_its_good_pages_delete_it() {
+    for removal in ["", "join: all"] {
+        let (mut bench, id) = Bench::with_first_page(removal);
+        let store = bench.take_of("store", &["a", "store"]);
+        bench.succeed(store, &[json!(1)]);
+        let second = bench.take_of("a", &["a"]);
+        bench.fail(second, true);
+        for node in ["bad", "remove"] {
+            let task = bench.take_of(node, &[node]);
+            bench.succeed(task, &[]);
+        }
+        assert_eq!(bench.state(id), ExecutionState::Succeeded);
+    }
+}
+
+#[test]
+fn removal_after_an_error_edge_waits_for_the_read() {
+    let (mut bench, _) = Bench::with_first_page("");
+    let store = bench.take_of("store", &["a", "store"]);
+    bench.fail(store, true);
+    let second = bench.take_of("a", &["a"]);
+    bench.succeed(second, &[]);
+    assert_eq!(bench.granted_nodes(), ["bad"]);
+}

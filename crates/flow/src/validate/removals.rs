@@ -1,0 +1,72 @@
+//! Warns about flows that read a table and remove its file, where the engine cannot keep all rows or cannot do what is drawn.
+
+use std::collections::BTreeMap;
+
+use tidemill_types::flow::{FlowDocument, Join, On};
+
+use super::topology::node_pointer;
+use crate::graph::Digraph;
+use crate::pages::{AfterRead, reads_table_of_file, removes_file};
+use crate::problem::{Problem, code};
+use crate::read::quoted;
+
+const IGNORED_EDGE: &str = "only its first page follows the error edges, because the earlier pages would remove the file: \
+                            lead each error edge to a `move`, or leave it out";
+const HANDLED_PAGE: &str = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
+                            leave that edge out, and let an alert tell you";
+
+/// `edges` has the source, the target and the position in the document of each edge.
+pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<Problem> {
+    let (nodes, written) = (&doc.graph.nodes, &doc.graph.edges);
+    let all = 0..nodes.len();
+    let removals: Vec<usize> = all.clone().filter(|at| removes_file(&nodes[*at])).collect();
+    if removals.is_empty() {
+        return Vec::new();
+    }
+    let kinds: Vec<_> = edges
+        .iter()
+        .map(|edge| (edge.0, edge.1, written[edge.2].on))
+        .collect();
+    let along = |keep: &dyn Fn(&(usize, usize, usize)) -> bool| {
+        let kept = edges.iter().filter(|edge| keep(edge));
+        Digraph::new(nodes.len(), kept.map(|edge| (edge.0, edge.1)))
+    };
+    let is_success = |edge: &(usize, usize, usize)| written[edge.2].on != On::Error;
+    let (whole, successes) = (along(&|_| true), along(&is_success));
+    let mut warnings = BTreeMap::new();
+    for read in all.filter(|at| reads_table_of_file(&nodes[*at])) {
+        let (before, after) = (whole.upstream(read), AfterRead::of(read, nodes, &kinds));
+        if after.ignores_error_edges {
+            warnings.insert(read, IGNORED_EDGE.to_owned());
+        }
+        let handled = edges.iter().filter(|edge| {
+            !is_success(edge)
+                && after.pages[edge.0]
+                && edge.0 != read
+                && !removals.contains(&edge.0)
+        });
+        let incomplete = successes.reachable(handled.map(|edge| edge.0));
+        // A message that certainly passes the read by, and does not wait for it at a join.
+        let beside = along(&|edge| {
+            let waits = edge.1 == read || (after.pages[edge.1] && nodes[edge.1].join == Join::All);
+            is_success(edge) && written[edge.2].config.condition.is_none() && !waits
+        });
+        let is_looped = |at: &usize| after.pages[*at] || after.errors[*at];
+        let beside = beside.reachable(before.iter().copied().filter(|at| !is_looped(at)));
+        for &at in &removals {
+            let is_beside = beside[at] && before.binary_search(&at).is_err();
+            if incomplete[at] {
+                warnings.insert(at, HANDLED_PAGE.to_owned());
+            } else if is_beside && nodes[at].connection_name() == nodes[read].connection_name() {
+                let name = quoted(&nodes[read].id);
+                let message = format!(
+                    "it runs beside {name}, and may remove the file before its rows are read: put it after {name}, \
+                     with `join: all` if it has other edges"
+                );
+                warnings.insert(at, message);
+            }
+        }
+    }
+    let warn = |(at, message)| Problem::warning(node_pointer(at, ""), code::CONFLICT, message);
+    warnings.into_iter().map(warn).collect()
+}
