@@ -13,6 +13,7 @@ mod webhook;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
+use serde_json::Value;
 use tidemill_expression::{Budget, Expression, with_budget};
 use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, On, Retry};
 use tidemill_types::limits::{
@@ -60,11 +61,19 @@ fn check_length(doc: &FlowDocument) -> Option<Problem> {
     })
 }
 
-/// Returns whether a text begins with a variable or a function of JSONata. A price, such as `$5`, does not.
-fn looks_like_bare_expression(text: &str) -> bool {
-    let rest = text.trim_start().strip_prefix('$');
-    rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
-        && !text.contains("{%")
+/// Returns whether a value has a text that begins with a variable or a function of JSONata. A price, such as `$5`, does not.
+fn has_bare_expression(value: &Value) -> bool {
+    match value {
+        Value::String(text) if !text.contains("{%") => {
+            let rest = text
+                .strip_prefix('$')
+                .map(|rest| rest.trim_start_matches(char::is_alphabetic));
+            rest.is_some_and(|rest| text == "$" || rest.starts_with(['.', '(', '[']))
+        }
+        Value::Array(items) => items.iter().any(has_bare_expression),
+        Value::Object(members) => members.values().any(has_bare_expression),
+        _ => false,
+    }
 }
 
 #[derive(Default)]
@@ -219,13 +228,16 @@ impl Checker {
                 );
             }
         }
-        if crate::Builtin::from_component(&node.component_id).is_some() {
-            for name in ["output", "json", "body"] {
-                let text = node.fields.get(name).and_then(|text| text.as_str());
-                if text.is_some_and(looks_like_bare_expression) {
+        let built_in = crate::Builtin::from_component(&node.component_id).map(|_| &node.fields);
+        for (part, fields) in [("waitFor", node.wait_for.as_ref()), ("fields", built_in)] {
+            for name in ["output", "json", "body", "text", "data", "parameters"] {
+                if fields
+                    .and_then(|fields| fields.get(name))
+                    .is_some_and(has_bare_expression)
+                {
                     let message = "is a fixed text: put an expression between `{%` and `%}`, as in \"{% $response.body %}\"";
                     self.warning(
-                        &child(&child(pointer, "fields"), name),
+                        &child(&child(pointer, part), name),
                         code::EXPRESSION,
                         message,
                     );
