@@ -1,6 +1,8 @@
 //! Connections with OAuth and with logins, on clusters of real nodes, with a provider that accepts each refresh token
 //! once.
 
+mod long_lived;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};

@@ -112,6 +112,22 @@ pub async fn token(
         name: name.to_owned(),
     };
     if let Some(row) = rows::applied(node, &id)? {
+        // Many APIs answer 401 for a single object. Giving the token up would let one request stop all flows until somebody signs in.
+        if refused != 0
+            && refused == row.generation
+            && let Ok(Some(held)) = renew::held(node, &id, &row)
+            && only_a_person_can_replace(found, &held)
+        {
+            return Err(CredentialsError {
+                code: NEEDS_AUTHORIZATION,
+                message: format!(
+                    "the API has refused the token of {name:?}, and the provider has issued none to renew it. If other requests fail too, \
+                     run `tidemill connection authorize {}`",
+                    shell_word(name)
+                ),
+                is_retryable: false,
+            });
+        }
         match node.tokens.judge(&id, &row, refused, (node.clock)()) {
             Usable::Yes => return open(node, &id, found, &row),
             Usable::NotForLong => {
@@ -187,12 +203,16 @@ pub fn renew_if_in_doubt(
         return None;
     }
     let held = renew::held(node, &id, &row).ok()??;
-    // Only a person could replace this token, and it may well be valid.
-    if found.grant() == "authorizationCode" && held.refresh.expose_secret().is_empty() {
+    // The token may well be valid.
+    if only_a_person_can_replace(found, &held) {
         return None;
     }
     ask_ahead(node, &id, row.generation);
     Some(missing(name, "the node has asked for one"))
+}
+
+fn only_a_person_can_replace(found: &Credentials, held: &Held) -> bool {
+    found.grant() == "authorizationCode" && held.refresh.expose_secret().is_empty()
 }
 
 fn needs_authorization(name: &str, grant: &str, problem: &str) -> CredentialsError {
