@@ -186,8 +186,10 @@ impl Partition {
                 }
                 .into());
             }
-            // After a rescue, private owners can differ from those with the same revision in the catalog.
-            if (row.owners.revision, row.owners.is_private) > (owners.revision, false) {
+            // After a rescue, private owners can differ from those with the same revision in the catalog. But the first owners
+            // are always those of the catalog: here, the check of a push has only noted its caller.
+            let revision = row.owners.revision;
+            if revision > 0 && (revision, row.owners.is_private) > (owners.revision, false) {
                 (owners, name) = (row.owners, row.name);
             }
         }

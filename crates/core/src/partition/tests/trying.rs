@@ -175,6 +175,18 @@ fn failed_push_does_not_lock_out_other_owners() {
 }
 
 #[test]
+fn pushed_flow_gets_the_owners_of_the_catalog_when_it_starts() {
+    let mut bench = Bench::with_worker(10);
+    let flow = FlowId::new(1, HOME, 99);
+    bench.scope.actor = "user:ada".into();
+    started(bench.try_new(flow, "signup", &chain(1), "", "check"));
+    bench.arm_again(flow, &chain(1));
+    bench.scope.actor = "user:bob".into();
+    let start = bench.start_command(flow, json!(1), "of a colleague");
+    started(bench.ask(start));
+}
+
+#[test]
 fn flow_that_was_tried_before_it_was_created_stays() {
     for is_started in [true, false] {
         let mut bench = Bench::with_worker(10);
