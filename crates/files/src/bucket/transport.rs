@@ -73,6 +73,7 @@ impl Transport {
         let is_listing = query.contains("list-type=") || query.contains("comp=list");
         let begins_upload = matches!(query, "uploads" | "uploads=");
         let is_parsed = is_listing || request.method() != "GET";
+        let is_change = !request.method().is_safe();
         let is_batch = query.split('&').any(|pair| pair == "comp=batch");
         let answer = self
             .client
@@ -80,6 +81,11 @@ impl Transport {
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
+            if is_change && is_page_or_error(answer.body()) {
+                let reason =
+                    "it has answered a change with a web page or an error, perhaps from a proxy";
+                return Err(faults::store(Verdict::Retry, reason).into());
+            }
             check_range(answer.headers())
                 .map_err(|bad| faults::store(Verdict::Failed, bad.to_string()))?;
             if begins_upload {
@@ -140,6 +146,19 @@ impl Transport {
         let fault = fault.with_details(json!({"status": status, "code": code}));
         Err(fault.into())
     }
+}
+
+/// Returns whether a body is a web page, or an error of a store. The type cannot tell: some stores call each answer `text/html`.
+fn is_page_or_error(body: &[u8]) -> bool {
+    let start = String::from_utf8_lossy(&body[..body.len().min(4096)]).to_ascii_lowercase();
+    // The answer to a batch of Azure has an error for each missing file.
+    let is_error = start.trim_start().starts_with('<')
+        && start.contains("<error>")
+        && !start.contains("<deleteresult");
+    is_error
+        || ["<!doctype html", "<html", "<body"]
+            .iter()
+            .any(|tag| start.contains(tag))
 }
 
 pub fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Fault> {

@@ -217,6 +217,27 @@ async fn answer_that_is_no_whole_list_is_no_empty_folder() {
 }
 
 #[tokio::test]
+async fn page_of_a_proxy_confirms_no_change() {
+    for body in [
+        "<!DOCTYPE html><title>Maintenance</title>",
+        "<Error><Code>Down</Code></Error>",
+    ] {
+        let head = "200 OK\r\nETag: \"1\"\r\nLast-Modified: Tue, 05 Jan 2027 10:00:00 GMT";
+        let (port, _) =
+            serve(move |_| format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())).await;
+        let rig = connect("s3://files", port).await;
+        let write = json!({"path": "a", "text": "", "overwrite": true});
+        for (function, fields) in [("write", write), ("delete", json!({"path": "a"}))] {
+            let fault = rig.run(function, fields).await.unwrap_err();
+            assert!(
+                fault.message.contains("perhaps from a proxy"),
+                "{function}: {fault:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn huge_answer_of_a_bucket_is_rejected() {
     let (port, _) =
         serve(|_| format!("200 OK\r\n\r\n{}", " ".repeat(FILE_PART_BYTES_MAX + 1))).await;
