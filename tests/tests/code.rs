@@ -262,7 +262,7 @@ async fn second_version_keeps_changes_by_hand_and_leaves_no_gap(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scheduled_code_of_a_private_flow_runs_unseen_by_others() -> Result<()> {
+async fn scheduled_code_runs_unseen_by_others_only_in_a_private_flow() -> Result<()> {
     let story = Story::start().await?;
     let ticks = story.file("ticks.py", TICKS)?;
     let push = [
@@ -310,6 +310,20 @@ async fn scheduled_code_of_a_private_flow_runs_unseen_by_others() -> Result<()> 
         let is_unseen = output.code == code && !output.stdout.contains("ticks");
         ensure!(is_unseen, "{output}");
     }
+
+    // Without `--owner`, the tenant shares the executions too.
+    let shared = story.file("shared.py", TICKS)?;
+    story
+        .json(&["code", "push", &shared, "--schedule", "1h"])
+        .await?;
+    let start = ["execution", "start", "shared"];
+    story.run_as(token.trim(), &start).await?.success()?;
+    // Code can reach any API.
+    let tried = story.run(&["flow", "try", "shared"]).await?;
+    ensure!(
+        tried.code != 0 && tried.stderr.contains("--call-apis"),
+        "{tried}"
+    );
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 //! A trial runs what nobody has published, so it needs the same checks of connections as `Publish`.
 
 use bytes::Bytes;
-use tidemill_flow::Builtin;
+use tidemill_flow::{Builtin, python};
 use tidemill_rows::{
     Stored as _,
     table::{deployment_key, owners_change_key},
@@ -54,12 +54,13 @@ impl Catalog {
             let has_connection = node.connection_name().is_some();
             Builtin::from_component(&node.component_id)
                 .is_some_and(|own| own.calls_others(has_connection))
+                || python::runs_code(node)
         };
         if !command.calls_apis
             && let Some(FlowNode { id, .. }) = nodes.find(calls_api)
         {
             let reason = format!(
-                "must be true: this trial sends real requests to APIs, for example at the node {id:?}"
+                "must be true: this trial can send real requests to APIs, for example at the node {id:?}"
             );
             return Err(Rejection::invalid("call_apis", reason).into());
         }

@@ -35,7 +35,7 @@ pub struct Try {
     /// Run the draft only if it has this revision.
     #[arg(long, value_name = "NUMBER")]
     revision: Option<u64>,
-    /// Let `http` nodes send their requests. Without this, a draft that has such nodes is rejected.
+    /// Let code, `http` nodes and connectors reach other systems. Without this, a draft that has such nodes is rejected.
     #[arg(long)]
     call_apis: bool,
     /// Wait until the execution ends, at most --timeout, and print its output.
