@@ -196,6 +196,7 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
         has_pages: has_pages(node),
         loses_its_file: false,
         ignores_error_edges: false,
+        takes_bad_files: false,
     }
 }
 

@@ -78,8 +78,8 @@ pub(crate) struct AfterRead {
     pub pages: Vec<bool>,
     /// The nodes that an error edge of the read can reach.
     pub errors: Vec<bool>,
-    /// Whether the pages lead to a removal, and an error edge of the read leads to none. It would end the list, and the earlier
-    /// pages would then remove the file with its unread rows.
+    /// Whether the pages lead to a removal, and an error edge of the read leads to no `move`, or to a `delete`. The file would
+    /// then be deleted with its unread rows, or stay although the execution succeeds.
     pub ignores_error_edges: bool,
 }
 
@@ -94,16 +94,20 @@ impl AfterRead {
                 .filter(move |edge| edge.0 == read && (edge.2 == On::Error) == is_error);
             own.map(|edge| edge.1)
         };
-        let has_removal = |reached: &[bool]| {
-            reached
-                .iter()
-                .zip(nodes)
-                .any(|(is_reached, node)| *is_reached && removes_file(node))
+        let has = |reached: &[bool], function: &str| {
+            let mut nodes = nodes.iter().zip(reached);
+            nodes.any(|(node, is_reached)| {
+                *is_reached && removes_file(node) && node.function == function
+            })
+        };
+        let moves_away = |target| {
+            let reached = graph.reachable([target]);
+            has(&reached, "move") && !has(&reached, "delete")
         };
         let pages = graph.reachable(targets(false).chain([read]));
         Self {
-            ignores_error_edges: has_removal(&pages)
-                && targets(true).any(|target| !has_removal(&graph.reachable([target]))),
+            ignores_error_edges: (has(&pages, "move") || has(&pages, "delete"))
+                && !targets(true).all(moves_away),
             errors: graph.reachable(targets(true)),
             pages,
         }
@@ -128,19 +132,14 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
     let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
     for removal in all.clone().filter(removes) {
         let (before, later) = (graph.upstream(removal), graph.reachable([removal]));
-        // No two removals may wait for each other.
-        let takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);
+        nodes[removal].takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);
         let mut waits_for = BTreeSet::new();
         for (read, after) in reads.iter().filter(|(_, after)| after.pages[removal]) {
             nodes[*read].loses_its_file = true;
             nodes[*read].ignores_error_edges = after.ignores_error_edges;
+            // Two removals could wait for each other.
             let on_the_way = |at: &usize| after.pages[*at] && !later[*at] && !removes(at);
             waits_for.extend(before.iter().copied().filter(on_the_way).chain([*read]));
-            // A bad file must be moved away before its good pages delete it.
-            waits_for.extend(
-                all.clone()
-                    .filter(|at| after.errors[*at] && !takes_bad_files),
-            );
         }
         nodes[removal].page_waits_for = waits_for
             .into_iter()

@@ -146,8 +146,10 @@ pub struct PlanNode {
     pub has_pages: bool,
     /// Whether the node reads a file in pages, and a later node removes a file.
     pub loses_its_file: bool,
-    /// Whether the further pages of such a node follow no error edge, because the file would be removed with its unread rows.
+    /// Whether the further pages of such a node follow no error edge, because not all of them move the file away.
     pub ignores_error_edges: bool,
+    /// Whether the node removes a file, and an error edge of such a node leads to it.
+    pub takes_bad_files: bool,
 }
 
 impl PlanNode {

@@ -98,6 +98,7 @@ impl Partition {
                         ..NewRecord::of(kind::STEP_FAILED, &actor)
                     },
                 );
+                self.note_unread_list(id);
                 self.deliver(id, first, &routes);
             }
         }

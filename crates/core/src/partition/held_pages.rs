@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use tidemill_flow::{Builtin, NodeIndex, PlanNode};
 use tidemill_rows::{
     Stored as _,
-    table::{QueueRow, StepRow, queue_key},
+    table::{QueueRow, RedriveRow, StepRow, queue_key},
 };
 use tidemill_types::{ExecutionId, StepId, limits::PAGE_WAITS_AT_STEPS};
 
 use super::{
-    Partition, execution::Execution, joins::count_at, routing::COMPARISONS_PER_FUEL, steps::error,
-    work::tier,
+    Partition, SYSTEM, execution::Execution, joins::count_at, routing::COMPARISONS_PER_FUEL,
+    steps::error, work::tier,
 };
 
 /// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
@@ -76,13 +76,20 @@ impl Execution {
             .filter(|_| !held.keeps_place)
     }
 
-    /// Returns how many of the `held` steps of a list and node may go on now, and whether they must die.
+    /// Returns whether a step of `held` would remove a file whose read has followed an error edge.
+    fn would_remove_unread(&self, list: u32, held: &PlanNode) -> bool {
+        let unread = &self.row.unread_lists;
+        let is_unread = unread.binary_search(&list).is_ok() || (list == 0 && !unread.is_empty());
+        is_unread && held.is_held_removal() && !held.takes_bad_files
+    }
+
+    /// Returns how many of the `held` steps of a list and node may go on now, and whether they must end without running.
     fn due_pages(&self, (list, at): (u32, u32), held: usize) -> (usize, bool) {
         let node = self.node(at);
         if self.earlier_page_at(list, node, false).is_some() {
             return (0, false);
         }
-        let stops = self.dead_page_at(list, node).is_some();
+        let stops = self.dead_page_at(list, node).is_some() || self.would_remove_unread(list, node);
         if stops || !node.is_held_removal() {
             return (held, stops);
         }
@@ -121,11 +128,29 @@ impl Partition {
     /// execution can fail, and a redrive continues in order. It follows no error edge, because that would end the list.
     pub(super) fn hold_or_stop_page(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        let dead = execution.dead_page_at(step.list, execution.node(step.node));
+        let held = execution.node(step.node);
+        if execution.would_remove_unread(step.list, held) {
+            let reason =
+                "the file was not removed here, because its read has followed an error edge"
+                    .to_owned();
+            self.writes.delete(queue_key(id));
+            // The flow has handled the error, so the execution must not fail.
+            self.mark_dead(id, error(EARLIER_PAGE_FAILED, reason, true));
+            let actor = SYSTEM.into();
+            self.skip_step(
+                id,
+                &RedriveRow {
+                    actor,
+                    ..RedriveRow::default()
+                },
+            );
+            return self.settle(id.execution);
+        }
+        let dead = execution.dead_page_at(step.list, held);
         let Some(node) = dead.filter(|_| !self.is_redriving(id.execution)) else {
             return self.hold_page(id);
         };
-        let what = match execution.node(step.node).is_held_removal() {
+        let what = match held.is_held_removal() {
             true => "the file stays, because a page",
             false => "this page was not read, because an earlier one",
         };
@@ -136,6 +161,18 @@ impl Partition {
         self.writes.delete(queue_key(id));
         self.mark_dead(id, error(EARLIER_PAGE_FAILED, reason, true));
         self.settle(id.execution);
+    }
+
+    /// Notes that a step follows an error edge, if the pages before it would remove the file that it could not read.
+    pub(super) fn note_unread_list(&mut self, id: StepId) {
+        let (execution, step) = self.executions.step(id);
+        if execution.node(step.node).loses_its_file && !step.place.is_empty() {
+            let list = step.list;
+            let unread = &mut self.executions[id.execution].row.unread_lists;
+            if let Err(at) = unread.binary_search(&list) {
+                unread.insert(at, list);
+            }
+        }
     }
 
     /// Keeps a queued step from the workers until [`Self::release_pages`] finds that its time has come.

@@ -11,7 +11,7 @@ use crate::problem::{Problem, code};
 use crate::read::quoted;
 
 const IGNORED_EDGE: &str = "only its first page follows the error edges, because the earlier pages would remove the file: \
-                            lead each error edge to a `move`, or leave it out";
+                            lead each error edge to a `move` and to no `delete`, or leave it out";
 const HANDLED_PAGE: &str = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
                             leave that edge out, and let an alert tell you";
 

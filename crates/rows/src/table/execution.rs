@@ -185,6 +185,8 @@ stored! {
         has_told_of_dead: bool = 42,
         /// Whether they have heard of one that may have done its work.
         has_told_of_doubt: bool = 46,
+        /// The lists of pages that an error edge has ended before their file was read, if a later node would remove that file. Sorted.
+        unread_lists: Vec<u32> = 47,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
         /// Index of the first flow node that has changed its node state, which may be a cursor. An older leader may drop it.

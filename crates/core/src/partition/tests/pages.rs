@@ -397,17 +397,21 @@ fn removals_wait_for_the_steps_on_their_way_and_run_one_by_one() {
 }
 
 #[test]
-fn bad_file_is_moved_away_before_its_good_pages_delete_it() {
+fn good_pages_do_not_delete_a_file_that_goes_to_the_bad_ones() {
     for removal in ["", "join: all"] {
         let (mut bench, id) = Bench::with_first_page(removal);
-        let store = bench.take_of("store", &["a", "store"]);
-        bench.succeed(store, &[json!(1)]);
-        let second = bench.take_of("a", &["a"]);
+        let second = bench.take_of("a", &["a", "store"]);
         bench.fail(second, true);
-        for node in ["bad", "remove"] {
-            let task = bench.take_of(node, &[node]);
-            bench.succeed(task, &[]);
-        }
+        // The first page arrives late, and at another leader.
+        let store = bench.take().task;
+        bench.fail_over();
+        bench.worker(1, 0);
+        bench.node_worker(2, 2, 9, &[]);
+        bench.succeed(store, &[json!(1)]);
+        bench.advance(1);
+        let bad = bench.take_of("bad", &["bad"]);
+        bench.succeed(bad, &[]);
+        assert!(bench.grants.is_empty(), "{removal}");
         assert_eq!(bench.state(id), ExecutionState::Succeeded);
     }
 }
