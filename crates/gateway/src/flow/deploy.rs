@@ -251,16 +251,25 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
             notes.push(format!("{what}: {}", listed(&ids)));
         }
     }
-    let renamed = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
-        let mut nodes = document.graph.nodes.iter();
-        let found =
-            nodes.find(|node| tidemill_flow::keeps_place(node) && !others.contains_key(&*node.id));
-        found.map(|node| node.id.clone())
-    };
-    if let Some((from, to)) = renamed(old, &after).zip(renamed(new, &before)) {
-        notes.push(format!(
-            "{to} does not continue at the place of {from}: see `tidemill flow place`"
-        ));
+    let keeps_place: fn(&FlowNode) -> bool = tidemill_flow::keeps_place;
+    for (has_state, loss, command) in [
+        (keeps_place, "continue at the place", "flow place"),
+        (
+            tidemill_flow::python::runs_code,
+            "get the settings from runs",
+            "code settings",
+        ),
+    ] {
+        let renamed = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
+            let mut nodes = document.graph.nodes.iter();
+            let found = nodes.find(|node| has_state(node) && !others.contains_key(&*node.id));
+            found.map(|node| node.id.clone())
+        };
+        if let Some((from, to)) = renamed(old, &after).zip(renamed(new, &before)) {
+            notes.push(format!(
+                "{to} does not {loss} of {from}: see `tidemill {command}`"
+            ));
+        }
     }
     let [order_before, order_after] = [old, new].map(|document| {
         let ids = document.graph.nodes.iter().map(|node| node.id.as_str());
@@ -388,6 +397,20 @@ mod tests {
             parse_value(&json!({"graph": {"nodes": [node]}})).expect("valid")
         });
         assert!(differences(&old, &new)[2].starts_with("b does not continue at the place of a"));
+    }
+
+    #[test]
+    fn plan_says_that_renamed_code_loses_what_its_runs_have_written() {
+        use tidemill_flow::python::{COMPONENT, FUNCTION};
+        let [old, new] = ["a", "b"].map(|id| {
+            let node = json!({"id": id, "componentId": "w", "function": FUNCTION});
+            let mut document = parse_value(&json!({"graph": {"nodes": [node]}})).expect("valid");
+            document.graph.nodes[0].component_id = COMPONENT.to_owned();
+            document
+        });
+        assert!(
+            differences(&old, &new)[2].starts_with("b does not get the settings from runs of a")
+        );
     }
 
     #[test]
