@@ -63,7 +63,13 @@ impl Settings {
         values.extend(self.set);
         let secrets = ask(&self.secrets)?;
         let client = context.client().await?;
+        let list = GetCodeSettingsRequest {
+            flow: self.name.clone(),
+            node: self.node.unwrap_or_default(),
+        };
         if !(values.is_empty() && secrets.is_empty() && self.remove.is_empty()) {
+            // A wrong or missing `--node` must fail the command before it changes anything.
+            client.send(list.clone()).await?;
             let request = ChangeCodeSettingsRequest {
                 flow: self.name.clone(),
                 set: values.iter().map(setting).chain(secrets).collect(),
@@ -72,11 +78,7 @@ impl Settings {
             };
             client.send(request).await?;
         }
-        let request = GetCodeSettingsRequest {
-            flow: self.name,
-            node: self.node.unwrap_or_default(),
-        };
-        let settings = client.send(request).await?.settings;
+        let settings = client.send(list).await?.settings;
         context
             .output
             .either(|| settings.iter().map(json).collect(), || table(&settings))?;
