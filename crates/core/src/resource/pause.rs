@@ -32,7 +32,17 @@ impl Resource for Pause {
             let reason = format!("there is no connection {:?}", change.name);
             return Err(Rejection::invalid("/name", reason).into());
         }
-        if paused_until(pause) > change.resources.now().plus_millis(CONNECTION_PAUSE_MS_MAX) {
+        let now = change.resources.now();
+        // The client has computed the end with its own clock. A pause that is over would also replace one that runs.
+        if paused_until(pause) <= now
+            && change.before.map(|before| before.until) != Some(pause.until)
+        {
+            let reason = format!(
+                "must be after {now}, which is the time of the cluster: check the clock of your machine"
+            );
+            return Err(Rejection::invalid("/pause/until", reason).into());
+        }
+        if paused_until(pause) > now.plus_millis(CONNECTION_PAUSE_MS_MAX) {
             let reason = format!(
                 "must be at most {} from now",
                 FlowDuration::from_ms(CONNECTION_PAUSE_MS_MAX)

@@ -171,7 +171,7 @@ fn resource_of_every_kind_is_created_changed_and_deleted_with_one_record_each() 
         connections::connection().into(),
         CodeSettings::default().into(),
         connections::alert().into(),
-        connections::pause(Timestamp(0)).into(),
+        connections::pause(bench.now.plus_millis(3_600_000)).into(),
     ];
     assert_eq!(specs.len(), KINDS.len());
     for spec in specs {

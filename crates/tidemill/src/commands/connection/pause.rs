@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use tidemill_node::clock;
-use tidemill_proto::convert::{timestamp, timestamp_from};
+use tidemill_proto::convert::timestamp;
 use tidemill_sdk::api::{self, ApplyResourceRequest, DeleteResourceRequest, Resource};
 use tidemill_types::duration::FlowDuration;
 
@@ -65,16 +65,7 @@ impl Pause {
             request_id: self.request.request_id,
             ..ApplyResourceRequest::default()
         };
-        let stored = context.send(request).await?.resource.unwrap_or_default();
-        let now = stored.updated_at.as_ref().map(timestamp_from);
-        if let Some(now) = now.filter(|now| end <= *now) {
-            let message = format!(
-                "{} is not paused: the pause ends at {end}, but the time of the cluster is {now}",
-                printable(&name)
-            );
-            return Err(Failure::failed("CLOCKS_DIFFER", message)
-                .hint("correct the clock of this machine, or choose a longer pause"));
-        }
+        context.send(request).await?;
         context
             .output
             .answer(json!({ "name": name, "until": end.to_string() }), text)

@@ -442,6 +442,10 @@ fn pause_needs_its_connection_and_an_end() {
         ["/pause/until"]
     );
     assert!(bench.store("shop", pause(last)).is_ok());
+    assert_eq!(
+        pointers(bench.store("shop", pause(bench.now))),
+        ["/pause/until"]
+    );
 }
 
 #[test]
