@@ -81,9 +81,9 @@ fn meaning(status: u16, body: &Value) -> Asked {
     };
     let problem = problem(status, code, description);
     let is_temporary = TEMPORARY.contains(&code) || matches!(status, 408 | 425 | 429 | 500..=599);
-    // A gateway in front of the provider may answer 403, or 200 with a page, for a while. Only the provider itself names
+    // A gateway in front of the provider may answer 403, or 200 or 400 with a page, for a while. Only the provider itself names
     // an error.
-    let is_refused = !code.is_empty() || matches!(status, 400 | 401);
+    let is_refused = !code.is_empty() || status == 401 || (status == 400 && !body.is_null());
     if is_refused && !is_temporary {
         Asked::Refused(problem)
     } else {

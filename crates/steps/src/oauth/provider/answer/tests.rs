@@ -42,6 +42,7 @@ fn provider_is_asked_again_when_its_error_passes_by_itself() {
         (503, json!(null)),
         // A gateway answers these, not the provider.
         (200, json!(null)),
+        (400, json!(null)),
         (403, json!(null)),
         (404, json!({ "message": "no route" })),
     ] {
