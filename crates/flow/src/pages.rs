@@ -1,7 +1,5 @@
 //! Nodes that return their result in pages, and the nodes after them for which pages make a difference.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 use tidemill_types::flow::{FlowNode, Join, On};
 
@@ -133,18 +131,19 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
     for removal in all.clone().filter(removes) {
         let (before, later) = (graph.upstream(removal), graph.reachable([removal]));
         nodes[removal].takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);
-        let mut waits_for = BTreeSet::new();
-        for (read, after) in reads.iter().filter(|(_, after)| after.pages[removal]) {
+        let own = reads.iter().filter(|(_, after)| after.pages[removal]);
+        for (read, after) in own.clone() {
             nodes[*read].loses_its_file = true;
             nodes[*read].ignores_error_edges = after.ignores_error_edges;
-            // Two removals could wait for each other.
-            let on_the_way = |at: &usize| after.pages[*at] && !later[*at] && !removes(at);
-            waits_for.extend(before.iter().copied().filter(on_the_way).chain([*read]));
         }
-        nodes[removal].page_waits_for = waits_for
-            .into_iter()
-            .map(|at| NodeIndex(at as u32))
-            .collect();
+        // Two removals could wait for each other, and so could a removal and the nodes of its loop.
+        let is_awaited = |at: &usize| {
+            let may_wait = !later[*at] && !removes(at);
+            own.clone()
+                .any(|(read, after)| read == at || (may_wait && after.pages[*at]))
+        };
+        let awaited = before.into_iter().filter(is_awaited);
+        nodes[removal].page_waits_for = awaited.map(|at| NodeIndex(at as u32)).collect();
     }
 }
 
