@@ -163,11 +163,12 @@ impl Partition {
         self.settle(id.execution);
     }
 
-    /// Notes that a step follows an error edge, if the pages before it would remove the file that it could not read.
+    /// Notes that a step follows an error edge, if other pages would remove the file that it could not read.
     pub(super) fn note_unread_list(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        if execution.node(step.node).loses_its_file && !step.place.is_empty() {
-            let list = step.list;
+        if execution.node(step.node).loses_its_file {
+            // Nothing comes from a list without a first page, but a join may get the pages of another sheet.
+            let list = if step.place.is_empty() { 0 } else { step.list };
             let unread = &mut self.executions[id.execution].row.unread_lists;
             if let Err(at) = unread.binary_search(&list) {
                 unread.insert(at, list);

@@ -186,6 +186,7 @@ stored! {
         /// Whether they have heard of one that may have done its work.
         has_told_of_doubt: bool = 46,
         /// The lists of pages that an error edge has ended before their file was read, if a later node would remove that file. Sorted.
+        /// 0 stands for all lists that have ended at their first page.
         unread_lists: Vec<u32> = 47,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,

@@ -425,3 +425,28 @@ fn removal_after_an_error_edge_waits_for_the_read() {
     bench.succeed(second, &[]);
     assert_eq!(bench.granted_nodes(), ["bad"]);
 }
+
+#[test]
+fn join_keeps_a_workbook_whose_other_sheet_was_never_read() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(
+        "name: h
+multiRoot: true
+graph:
+  nodes:
+    - {id: a, componentId: table, function: read, connection: f, fields: {path: a.xlsx}}
+    - {id: b, componentId: table, function: read, connection: f, fields: {path: a.xlsx}}
+    - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.xlsx}, join: all}
+    - {id: tell, componentId: log, function: write}
+  edges: [{source: a, target: remove}, {source: b, target: remove}, {source: b, target: tell, on: error}]
+",
+    );
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let good = bench.take_of("a", &["a", "b"]);
+    bench.succeed(good, &[json!(1)]);
+    let bad = bench.take().task;
+    bench.fail(bad, true);
+    assert!(bench.grants.is_empty());
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
+}
