@@ -78,6 +78,7 @@ impl Handle for PushCodeRequest {
         seal_settings(caller, &self.flow, &mut self.settings).await?;
         let partitions = caller.gateway.node.partition_count();
         self.new_flow_id = FlowId::anywhere(clock::now(), partitions, rand::random()).to_string();
+        self.checked_version = None;
         let check = Self {
             check_only: true,
             ..self.clone()
@@ -88,6 +89,7 @@ impl Handle for PushCodeRequest {
         }
         let mut notes = checked.notes.clone();
         if !self.no_start {
+            self.checked_version = Some(checked.flow.as_ref().map_or(0, |one| one.active_version));
             notes.extend(install::install(caller, &self, checked).await?);
         }
         let pushed = ask_catalog(caller, &self).await?;

@@ -47,6 +47,7 @@ impl Catalog {
             request_id: String::new(),
             new_flow_id: String::new(),
             check_only: false,
+            checked_version: None,
             ..request.clone()
         };
         let fingerprint = fingerprint("push code", &[&meaning.encode_to_vec()]);
@@ -223,6 +224,18 @@ impl Catalog {
     ) -> Result<Option<FlowId>, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, deployment) = self.deployment_or_new(found, rows)?;
+        // Installing can take minutes. A later push, stop or rollback must not be undone.
+        let expected = request.checked_version.unwrap_or(deployment.version);
+        if ![expected, version].contains(&deployment.version) {
+            let change = match deployment.version {
+                0 => "stopped or deleted the flow".to_owned(),
+                other => format!("started version {other}"),
+            };
+            let reason = format!(
+                "somebody has {change} during this push, so nothing was changed: push again if your code is to run instead"
+            );
+            return Err(Rejection::invalid("flow", reason).into());
+        }
         self.check_first_start(scope, found, &deployment, rows)?;
         let carried = self.carry_over(scope, version, &deployment, rows)?;
         // A check that passes this point has an objection, so it never reaches the start.

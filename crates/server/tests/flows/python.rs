@@ -129,6 +129,45 @@ async fn push_starts_only_code_that_the_worker_can_load_and_otherwise_leaves_not
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn slow_push_does_not_undo_a_stop() {
+    let cluster = Cluster::start(1).await;
+    let mut worker = cluster.worker(4, 0).await;
+    let mut client = CodeServiceClient::new(cluster.channel.clone());
+    for (number, is_stopped) in [(1, false), (2, true), (2, false)] {
+        let push = client.push_code(PushCodeRequest {
+            flow: "signup".into(),
+            file: "signup.py".into(),
+            source: format!("def workflow(settings): return {number}"),
+            ..PushCodeRequest::default()
+        });
+        let load = async {
+            let task = worker.task().await;
+            if is_stopped {
+                let stop = StopFlowRequest {
+                    flow: "signup".into(),
+                    ..StopFlowRequest::default()
+                };
+                cluster.flows().stop_flow(stop).await.expect("stopped");
+            }
+            let completion = Completion {
+                task_id: task.id,
+                outcome: Some(completion::Outcome::Success(Success::default())),
+                ..Completion::default()
+            };
+            worker.complete(completion).await
+        };
+        match tokio::join!(push, load).0 {
+            Ok(pushed) => assert_eq!((pushed.get_ref().version, is_stopped), (number, false)),
+            Err(error) => assert!(
+                is_stopped && error.message().contains("stopped or deleted the flow"),
+                "{error:?}"
+            ),
+        }
+    }
+    cluster.running.drain().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn push_without_a_worker_changes_nothing() {
     let cluster = Cluster::start(1).await;
     let mut client = CodeServiceClient::new(cluster.channel.clone());

@@ -125,6 +125,13 @@ fn same_file_again_changes_nothing_and_another_replaces_the_version() {
     let (flow, activation) = (first.flow, 1);
     let armed = bench.ask(CatalogCommand::Armed { flow, activation });
     assert!(armed.expect("accepted").changed);
+    // It must also have begun after the first one.
+    let slow = |request: &PushCodeRequest| PushCodeRequest {
+        checked_version: Some(0),
+        ..request.clone()
+    };
+    bench.rejects(&Scope::open(), slow(&next), "flow");
+    assert_eq!(bench.push(slow(&signup("d"))), Ok(same));
     assert_eq!(bench.push(next).expect("pushed").version, 2);
     assert_eq!(bench.status_of(flow), (FlowStatus::Starting, 2));
 }
