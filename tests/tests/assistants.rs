@@ -158,7 +158,7 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
 async fn renamed_flow_is_offered_under_the_name_that_calls_it() -> Result<()> {
     let document = |name: &str, is_tool: bool| {
         let node = json!({"id": "a", "componentId": "respond", "function": "reply", "fields": {"body": 7}});
-        let flow = json!({"name": name, "description": "Replies", "trigger": {"tool": is_tool}, "graph": {"nodes": [node]}});
+        let flow = json!({"name": name, "description": "Replies", "trigger": {"tool": is_tool, "webhook": false}, "graph": {"nodes": [node]}});
         flow.to_string()
     };
     let cluster = Cluster::start(1).await?;

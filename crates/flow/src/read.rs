@@ -180,8 +180,14 @@ fn read_trigger(reader: &mut Reader, object: &Object<'_>) -> Trigger {
     reader.reject_unknown_keys(&trigger, TRIGGER_KEYS, &[]);
     reader.reject_null(&trigger, &["schedule", "webhook"]);
     let flag = trigger.get("webhook").and_then(Value::as_bool);
+    let tool = reader.boolean(&trigger, "tool");
+    if tool == Some(false) && trigger.map.len() == 1 {
+        let message = "without the tool, the flow would get a webhook that needs no token: write `webhook: false`, or \
+                       `webhook: true` if you want that";
+        reader.error(trigger.at("tool"), code::CONFLICT, message);
+    }
     Trigger {
-        tool: reader.boolean(&trigger, "tool").unwrap_or_default(),
+        tool: tool.unwrap_or_default(),
         has_no_webhook: flag == Some(false),
         schedule: reader
             .child_object(&trigger, "schedule")
