@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use tidemill_api::Kind as _;
 use tidemill_core::{Catalog, Rejection, command::CatalogCommand};
-use tidemill_flow::{Builtin, canonical_json, parse_value, schedule::Schedule};
+use tidemill_flow::{Builtin, canonical_json, parse_value, python, schedule::Schedule};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
@@ -17,8 +17,8 @@ use tidemill_proto::{
     convert::timestamp,
     json::to_json,
     v1::{
-        Connection, DeployFlowRequest, DeployFlowResponse, Flow, GetFlowVersionRequest,
-        GetResourceRequest, ServedFunction,
+        CodeSettings, Connection, DeployFlowRequest, DeployFlowResponse, Flow,
+        GetFlowVersionRequest, GetResourceRequest, ServedFunction,
     },
 };
 use tidemill_types::{
@@ -27,7 +27,7 @@ use tidemill_types::{
     flow::{FlowDocument, FlowNode},
     schedule::ScheduleSpec,
 };
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{
     find::api_flow,
@@ -143,6 +143,7 @@ async fn notes(
         let names = elsewhere.environments.join(", ");
         notes.push(format!("the schedule does not run here, only in: {names}"));
     }
+    notes.extend(missing_settings(caller, flow, &new).await);
     if !request.from.is_empty() {
         let names: BTreeSet<&str> = new
             .graph
@@ -163,6 +164,36 @@ async fn notes(
         }
     }
     Ok(notes)
+}
+
+/// Names the settings that the code reads, but that nobody has set in this environment. Returns nothing if the caller may
+/// not read them.
+async fn missing_settings(caller: &Caller, flow: &Flow, document: &FlowDocument) -> Option<String> {
+    let request = GetResourceRequest {
+        kind: CodeSettings::INFO.name.to_owned(),
+        name: flow.name.clone(),
+    };
+    let spec = match answer(caller, request).await {
+        Err(error) if error.code() == Code::NotFound => None,
+        found => found.ok()?.resource?.spec,
+    };
+    let stored = spec.as_ref().and_then(CodeSettings::of);
+    let find = || {
+        let nodes = document.graph.nodes.iter();
+        let sources = nodes
+            .filter(|node| python::runs_code(node))
+            .filter_map(|node| node.fields.get("source")?.as_str());
+        let missing: BTreeSet<&str> = sources
+            .flat_map(python::settings_read)
+            .filter(|name| !stored.is_some_and(|stored| stored.settings.contains_key(*name)))
+            .collect();
+        Ok((!missing.is_empty()).then(|| listed(&Vec::from_iter(missing))))
+    };
+    let missing = caller.compute(find).await.ok()??;
+    Some(format!(
+        "the code reads settings that nobody has set in {}: {missing}",
+        shown(&flow.environment)
+    ))
 }
 
 async fn document(caller: &Caller, flow: &Flow, version: u32) -> Result<FlowDocument, Status> {
@@ -255,7 +286,7 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     for (has_state, loss, command) in [
         (keeps_place, "continue at the place", "flow place"),
         (
-            tidemill_flow::python::runs_code,
+            python::runs_code,
             "get the settings from runs",
             "code settings",
         ),

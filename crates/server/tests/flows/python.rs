@@ -186,3 +186,38 @@ async fn push_without_a_worker_changes_nothing() {
     assert_eq!(list.expect("listed").into_inner().flows, []);
     cluster.running.drain().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_of_a_deployment_names_the_settings_that_nobody_has_set() {
+    let cluster = Cluster::start(1).await;
+    let region = CodeSetting {
+        value: "1".into(),
+        ..CodeSetting::default()
+    };
+    for (settings, missing) in [(None, "key, region"), (Some(region), "key")] {
+        let push = PushCodeRequest {
+            flow: "signup".into(),
+            file: "signup.py".into(),
+            source: "def workflow(settings): return settings['region'] + settings['key']".into(),
+            settings: settings
+                .into_iter()
+                .map(|one| ("region".into(), one))
+                .collect(),
+            no_start: true,
+            ..PushCodeRequest::default()
+        };
+        let mut client = CodeServiceClient::new(cluster.channel.clone());
+        client.push_code(push).await.expect("pushed");
+        let check = DeployFlowRequest {
+            flow: "signup".into(),
+            version: 1,
+            without_workers: true,
+            check_only: true,
+            ..DeployFlowRequest::default()
+        };
+        let plan = cluster.flows().deploy_flow(check).await.expect("checked");
+        let note = format!("the code reads settings that nobody has set in default: {missing}");
+        assert_eq!(plan.into_inner().notes, [note]);
+    }
+    cluster.running.drain().await;
+}
