@@ -3,6 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use prost_types::Timestamp;
 use serde_json::{Map, Value, json};
+use tidemill_expression::lost_integer;
 use tidemill_sdk::api::{
     Attempt, Execution, ExecutionState, ExecutionTrigger, Flow, FlowOwner, FlowStatus, FlowVersion,
     Message, Step, StepError, StepState, StepWait,
@@ -99,12 +100,19 @@ pub fn cell((word, style): (&'static str, Style)) -> Cell {
     Cell::styled(word, style)
 }
 
-/// Parses bytes as JSON. Bytes that are not JSON become a string.
-fn bytes_as_json(bytes: &[u8]) -> Value {
+/// Parses bytes as JSON. Bytes that are not JSON become a string, and so does each integer that would lose digits.
+pub fn bytes_as_json(bytes: &[u8]) -> Value {
     if bytes.is_empty() {
         return Value::Null;
     }
-    serde_json::from_slice(bytes)
+    let (mut quoted, mut rest) = (Vec::new(), bytes);
+    while let Some(integer) = lost_integer(rest) {
+        let start = integer.as_ptr().addr() - rest.as_ptr().addr();
+        quoted.extend([&rest[..start], b"\"", integer.as_bytes(), b"\""].concat());
+        rest = &rest[start + integer.len()..];
+    }
+    quoted.extend_from_slice(rest);
+    serde_json::from_slice(&quoted)
         .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(bytes).into_owned()))
 }
 
@@ -418,6 +426,16 @@ mod tests {
 
     fn at(seconds: i64, nanos: i32) -> Option<Timestamp> {
         Some(Timestamp { seconds, nanos })
+    }
+
+    #[test]
+    fn integer_that_would_be_rounded_is_shown_as_a_string() {
+        let long = "89490200001234567891";
+        let data = format!(r#"["{long}", {long}, {{"a": -{long}}}, 18446744073709551615]"#);
+        let shown = json!([long, long, {"a": format!("-{long}")}, u64::MAX]);
+        assert_eq!(bytes_as_json(data.as_bytes()), shown);
+        let text = format!("no JSON: {long}");
+        assert_eq!(bytes_as_json(text.as_bytes()), text);
     }
 
     #[test]

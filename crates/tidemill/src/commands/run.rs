@@ -27,6 +27,7 @@ use crate::{
     local_python::{LocalPython, Ready},
     output::Output,
     settings::{assignment, read_file},
+    views,
 };
 
 mod steps;
@@ -295,7 +296,7 @@ fn document(ready: &Ready, report: &Report) -> Value {
                     Ok(text) => text.into(),
                     Err(_) => BASE64.encode(bytes).into(),
                 },
-                None => serde_json::from_slice(&answer.payload.data).unwrap_or_default(),
+                None => views::bytes_as_json(&answer.payload.data),
             };
         }
         Err(error) => {
