@@ -2,7 +2,7 @@ import jsonata from 'jsonata'
 import { expect, test } from 'vitest'
 import { readMapping, writeMapping } from './mapping'
 import { inList, pathOf } from './path'
-import { BLANK, TESTS, readFilter, readRules, writeFilter, writeRules } from './rules'
+import { BLANK, TESTS, readFilter, readRules, writeFilter, writeMismatches, writeRules } from './rules'
 import { canPreview, expressionFor, insertion, jsonInsertion } from './template'
 
 const run = (expression: string, data: unknown) => jsonata(expression).evaluate(data)
@@ -46,6 +46,19 @@ test('typed number is compared as a number, and an unfinished row keeps nothing'
   const rows = [{ field: 'total', test: 'is more than', value: '100' }]
   expect(await run(writeFilter('', writeRules({ join: 'and', rows })), orders)).toEqual({ total: 250 })
   expect(await run(writeFilter('', writeRules({ join: 'and', rows: [BLANK] })), orders)).toBeUndefined()
+})
+
+test('rows that compare a text with a number are found', async () => {
+  const rows = [
+    { field: 'total', test: 'is', value: '20' },
+    { field: 'zip', test: 'is not', value: '1234' },
+    { field: 'zip', test: 'is', value: '"1234"' },
+    { field: 'paid', test: 'is', value: 'true' },
+  ]
+  const order = { total: 20, zip: '1234', paid: 'true' }
+  expect(await run(writeMismatches('', rows), order)).toEqual([1, 3])
+  expect(await run(writeMismatches('orders', rows), { orders: [{}, order] })).toEqual([1, 3])
+  expect(writeMismatches('', [BLANK, rows[2]])).toBe('')
 })
 
 test('expression that rows cannot say stays an expression', () => {

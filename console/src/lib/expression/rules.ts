@@ -87,6 +87,19 @@ export function writeFilter(list: string, condition: string): string {
   return `${list.trim() || '$'}${condition.trim() && `[${condition}]`}`
 }
 
+/**
+ * Returns an expression that lists the rows which compare a text of the message with a number, `true` or `false`. They are
+ * never equal, and JSONata reports no error. The expression is empty if no row has such a value.
+ */
+export function writeMismatches(list: string, rows: Rule[]): string {
+  const checks = rows.flatMap(({ field, test, value }, index) => {
+    const isEquality = / !?= /.test(TESTS.get(test) ?? '')
+    if (!isEquality || field.trim() === '' || !['number', 'boolean'].includes(typeof scalarOf(value.trim()))) return []
+    return `$exists(${writeFilter(list, `$type(${field}) = 'string'`)}) ? ${index}`
+  })
+  return checks.length > 0 ? `[${checks.join(', ')}]` : ''
+}
+
 /** Returns the condition for all messages that do not meet another one. */
 export function otherwise(condition: string): string {
   return `$not(${condition})`

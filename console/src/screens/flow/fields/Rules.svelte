@@ -1,8 +1,9 @@
 <script lang="ts">
   import { type Picked, type Place, pathOf } from '../../../lib/expression/path'
-  import { BLANK, type Rule, type Rules, TESTS, hasValue } from '../../../lib/expression/rules'
+  import { BLANK, type Rule, type Rules, TESTS, hasValue, writeMismatches } from '../../../lib/expression/rules'
   import { typedText } from '../../../lib/expression/template'
   import Icon from '../../../ui/Icon.svelte'
+  import { evaluate } from './evaluate'
   import { getInputs } from './inputs.svelte'
 
   interface Props {
@@ -12,11 +13,15 @@
     onchange: (rules: Rules, picked?: Picked) => void
     /** Returns the place that a rule names, for a place in the message. */
     inner?: (place: Place) => Place
+    /** The list whose items the rules test. Empty for the message itself. */
+    list?: string
     isMain?: boolean
   }
-  let { label, rules, onchange, inner = (place) => place, isMain }: Props = $props()
+  let { label, rules, onchange, inner = (place) => place, list = '', isMain }: Props = $props()
 
   const { rows } = $derived(rules)
+  const checked = evaluate(() => writeMismatches(list, rows))
+  const mismatches = $derived(JSON.parse(checked.data?.text || '[]') as number[])
   /** The row that gets the next field. */
   let current = 0
   /** The value that was taken from the message. People who click it want to type another one. */
@@ -100,6 +105,9 @@
         <Icon name="close" size={14} />
       </button>
     </div>
+    {#if mismatches.includes(index)}
+      <p role="alert">In this message, {field} is a text, so it never equals {value}. Type "{value}" with the quotes.</p>
+    {/if}
   {/each}
   <button type="button" class="button small add" onclick={() => change(rows.length, {})}>
     <Icon name="plus" size={14} /> Add a condition
@@ -120,6 +128,10 @@
     align-items: center;
     gap: 4px;
     margin-top: 4px;
+  }
+  p {
+    color: var(--failed-ink);
+    overflow-wrap: anywhere;
   }
   select {
     padding: 0 4px;

@@ -102,6 +102,7 @@
   <Rules
     label="Keep only if"
     {rules}
+    {list}
     onchange={(next, picked) => change({ rules: next }, picked)}
     inner={(place) => inList(place)?.inner ?? place}
     isMain
