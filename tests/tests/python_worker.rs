@@ -4,6 +4,7 @@ use std::{
     io::{Read as _, Write as _},
     net::{Shutdown, SocketAddrV4},
     os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    path::Path,
     time::Duration,
 };
 
@@ -33,7 +34,9 @@ const SOURCE: &str = r#"
 import time
 
 def workflow(_request, settings):
-    time.sleep(_request.get("seconds", 0))
+    if "seconds" in _request:
+        open("sleeps", "w").close()
+        time.sleep(_request["seconds"])
     settings["count"] = settings.get("count", 0) + 1
     return {"status_code": 201, "headers": {"X-Count": str(settings["count"])}, "body": b"\x00\xff"}
 "#;
@@ -100,6 +103,15 @@ async fn await_task(client: &Client) -> Result<()> {
         workers.any(|worker| worker.tasks == 1).then_some(())
     })
     .await
+}
+
+/// Returns whether a folder has a file with this name, at any depth.
+fn has_file(folder: &Path, name: &str) -> bool {
+    let entries = std::fs::read_dir(folder).into_iter().flatten();
+    entries.flatten().any(|entry| {
+        let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        entry.file_name() == name || (is_folder && has_file(&entry.path(), name))
+    })
 }
 
 async fn await_end_of_processes(node: &Node) -> Result<()> {
@@ -221,7 +233,12 @@ async fn node_that_stops_waits_for_running_code() -> Result<()> {
         let body = b"{\"seconds\": 8}";
         tidemill_tests::http::send(&address, "POST /hook/count", &headers, body).await
     });
-    await_task(&client).await?;
+    // A task that the worker has not begun would be returned.
+    let folder = &cluster.node(1).data_dir;
+    until("the code runs", async || {
+        has_file(folder, "sleeps").then_some(())
+    })
+    .await?;
     cluster.node_mut(1).terminate().await?;
     let answer = slow.await??;
     ensure!(answer.status == 201, "{answer:?}");
