@@ -31,11 +31,18 @@ pub(crate) fn replaces_one_file(node: &FlowNode) -> bool {
         && path.is_some_and(|path| !path.contains("{%"))
 }
 
-/// Returns whether the node opens a file again for each page.
-pub(crate) fn reads_table_of_file(node: &FlowNode) -> bool {
-    node.component_id == Builtin::Table.component()
-        && node.function == "read"
-        && node.fields.contains_key("path")
+/// Returns the nodes that read a stored file as a table: by its path, or as an attachment after `file read`.
+pub(crate) fn reads_of_files(nodes: &[FlowNode], graph: &Digraph) -> Vec<usize> {
+    let reads = |component: Builtin| {
+        let all = 0..nodes.len();
+        all.filter(move |at| {
+            nodes[*at].component_id == component.component() && nodes[*at].function == "read"
+        })
+    };
+    let has_file = graph.reachable(reads(Builtin::File));
+    reads(Builtin::Table)
+        .filter(|at| has_file[*at] || nodes[*at].fields.contains_key("path"))
+        .collect()
 }
 
 pub(crate) fn removes_file(node: &FlowNode) -> bool {
@@ -115,19 +122,19 @@ impl AfterRead {
 /// Keeps a file until all its pages are handled. Sets [`PlanNode::page_waits_for`] of each node that removes a file.
 fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
     let all = 0..nodes.len();
-    let reads = all.clone().filter(|at| reads_table_of_file(&written[*at]));
     let removes = |at: &usize| removes_file(&written[*at]);
-    if reads.clone().next().is_none() {
+    if !written.iter().any(removes_file) {
         return;
     }
     let edges: Vec<_> = edges
         .iter()
         .map(|edge| (edge.source.index(), edge.target.index(), edge.on))
         .collect();
-    let reads: Vec<_> = reads
+    let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
+    let reads: Vec<_> = reads_of_files(written, &graph)
+        .into_iter()
         .map(|read| (read, AfterRead::of(read, written, &edges)))
         .collect();
-    let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
     for removal in all.clone().filter(removes) {
         let (before, later) = (graph.upstream(removal), graph.reachable([removal]));
         nodes[removal].takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);

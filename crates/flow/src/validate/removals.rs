@@ -6,7 +6,7 @@ use tidemill_types::flow::{FlowDocument, Join, On};
 
 use super::topology::node_pointer;
 use crate::graph::Digraph;
-use crate::pages::{AfterRead, reads_table_of_file, removes_file};
+use crate::pages::{AfterRead, reads_of_files, removes_file};
 use crate::problem::{Problem, code};
 use crate::read::quoted;
 
@@ -19,7 +19,7 @@ const HANDLED_PAGE: &str = "it removes the file also if a page has followed an e
 pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<Problem> {
     let (nodes, written) = (&doc.graph.nodes, &doc.graph.edges);
     let all = 0..nodes.len();
-    let removals: Vec<usize> = all.clone().filter(|at| removes_file(&nodes[*at])).collect();
+    let removals: Vec<usize> = all.filter(|at| removes_file(&nodes[*at])).collect();
     if removals.is_empty() {
         return Vec::new();
     }
@@ -34,7 +34,7 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
     let is_success = |edge: &(usize, usize, usize)| written[edge.2].on != On::Error;
     let (whole, successes) = (along(&|_| true), along(&is_success));
     let mut warnings = BTreeMap::new();
-    for read in all.filter(|at| reads_table_of_file(&nodes[*at])) {
+    for read in reads_of_files(nodes, &whole) {
         let (before, after) = (whole.upstream(read), AfterRead::of(read, nodes, &kinds));
         if after.ignores_error_edges {
             warnings.insert(read, IGNORED_EDGE.to_owned());

@@ -397,6 +397,30 @@ fn removals_wait_for_the_steps_on_their_way_and_run_one_by_one() {
 }
 
 #[test]
+fn removal_waits_for_the_pages_of_an_attachment_from_a_file() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(
+        "name: h
+graph:
+  nodes:
+    - {id: fetch, componentId: file, function: read, connection: f, fields: {path: a.csv}}
+    - {id: a, componentId: table, function: read}
+    - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}
+  edges: [{source: fetch, target: a}, {source: a, target: remove}]
+",
+    );
+    bench.node_worker(2, 1, 9, &[]);
+    bench.start(flow, json!(1));
+    let fetch = bench.take_of("fetch", &["fetch"]);
+    bench.succeed(fetch, &[json!(1)]);
+    let first = bench.take_of("a", &["a"]);
+    bench.served(first, page(&[1], "two"));
+    let second = bench.take_of("a", &["a"]);
+    bench.succeed(second, &[json!(2)]);
+    assert_eq!(bench.granted_nodes(), ["remove"]);
+}
+
+#[test]
 fn good_pages_do_not_delete_a_file_that_goes_to_the_bad_ones() {
     for removal in ["", "join: all"] {
         let (mut bench, id) = Bench::with_first_page(removal);
