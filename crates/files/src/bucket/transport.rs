@@ -81,9 +81,9 @@ impl Transport {
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
-            if is_change && is_page_or_error(answer.body()) {
-                let reason =
-                    "it has answered a change with a web page or an error, perhaps from a proxy";
+            // The library checks the answer to a batch of Azure.
+            if is_change && !is_batch && !confirms_change(answer.body()) {
+                let reason = "its answer to a change is no confirmation, and perhaps from a proxy";
                 return Err(faults::store(Verdict::Retry, reason).into());
             }
             check_range(answer.headers())
@@ -148,17 +148,19 @@ impl Transport {
     }
 }
 
-/// Returns whether a body is a web page, or an error of a store. The type cannot tell: some stores call each answer `text/html`.
-fn is_page_or_error(body: &[u8]) -> bool {
-    let start = String::from_utf8_lossy(&body[..body.len().min(4096)]).to_ascii_lowercase();
-    // The answer to a batch of Azure has an error for each missing file.
-    let is_error = start.trim_start().starts_with('<')
-        && start.contains("<error>")
-        && !start.contains("<deleteresult");
-    is_error
-        || ["<!doctype html", "<html", "<body"]
-            .iter()
-            .any(|tag| start.contains(tag))
+/// Returns whether a store answers a successful change with such a body: none, or a result in XML. The type cannot
+/// tell, because some stores call each answer `text/html`.
+fn confirms_change(body: &[u8]) -> bool {
+    let body = body
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(body)
+        .trim_ascii_start();
+    let start = String::from_utf8_lossy(&body[..body.len().min(4096)]);
+    let after_declaration = start.split_once("?>").map_or(&*start, |(_, rest)| rest);
+    let root = after_declaration.trim_start().strip_prefix('<');
+    let root = root.and_then(|rest| rest.split([' ', '\t', '\r', '\n', '/', '>']).next());
+    body.is_empty()
+        || root.is_some_and(|name| name.ends_with("Result") || name.ends_with("Response"))
 }
 
 pub fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Fault> {

@@ -221,6 +221,9 @@ async fn page_of_a_proxy_confirms_no_change() {
     for body in [
         "<!DOCTYPE html><title>Maintenance</title>",
         "<Error><Code>Down</Code></Error>",
+        "<?xml version=\"1.0\"?><status>down</status>",
+        "{\"status\": \"maintenance\"}",
+        "Back at noon",
     ] {
         let head = "200 OK\r\nETag: \"1\"\r\nLast-Modified: Tue, 05 Jan 2027 10:00:00 GMT";
         let (port, _) =
