@@ -27,7 +27,11 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::aside::concerns_one;
-pub use self::{config::CatalogConfig, find::FlowIn, push::pushed_code};
+pub use self::{
+    config::CatalogConfig,
+    find::FlowIn,
+    push::{push_base, pushed_code},
+};
 
 use tidemill_rows::{
     EncodedBatch, Epoch, Hash, Stored,

@@ -13,12 +13,15 @@ use tidemill_access::{self as access, enforce_everywhere, public_url, webhook_ur
 use tidemill_api::{
     Kind as _, Method as _,
     v1::{
-        CodeSetting, CodeSettings, Flow, PushCodeRequest, PushCodeResponse, Resource,
+        CodeSetting, CodeSettings, Flow, PushBase, PushCodeRequest, PushCodeResponse, Resource,
         StartFlowRequest, resource::Spec,
     },
 };
 use tidemill_core::{
-    Catalog, Rejection, catalog::pushed_code, command::CatalogCommand, resource::validate,
+    Catalog, Rejection,
+    catalog::{push_base, pushed_code},
+    command::CatalogCommand,
+    resource::validate,
 };
 use tidemill_flow::{parse_value, python};
 use tidemill_leader::{
@@ -78,7 +81,7 @@ impl Handle for PushCodeRequest {
         seal_settings(caller, &self.flow, &mut self.settings).await?;
         let partitions = caller.gateway.node.partition_count();
         self.new_flow_id = FlowId::anywhere(clock::now(), partitions, rand::random()).to_string();
-        self.checked_version = None;
+        self.base = None;
         let check = Self {
             check_only: true,
             ..self.clone()
@@ -89,7 +92,7 @@ impl Handle for PushCodeRequest {
         }
         let mut notes = checked.notes.clone();
         if !self.no_start {
-            self.checked_version = Some(checked.flow.as_ref().map_or(0, |one| one.active_version));
+            self.base = checked.base;
             notes.extend(install::install(caller, &self, checked).await?);
         }
         let pushed = ask_catalog(caller, &self).await?;
@@ -159,6 +162,7 @@ async fn push(
         Err(AskError::Rejected(Rejection::FlowNotFound(_))) if request.check_only => {
             return Ok(PushCodeResponse {
                 version: reply.version,
+                base: Some(PushBase::default()),
                 ..PushCodeResponse::default()
             });
         }
@@ -169,12 +173,21 @@ async fn push(
         notes.push("The draft of this flow loses the comments in its YAML.".to_owned());
     }
     let settings = rows.resource(&CodeSettings::default().into(), &flow.name)?;
+    let found = rows.flow_in(&id)?;
+    let mut deployments = rows.deployments(found.flow, &found.row)?.into_iter();
+    let deployment = deployments.find(|(id, _)| Some(*id) == found.deployment_id());
+    let deployment = deployment.map(|(_, row)| row).unwrap_or_default();
+    let base = push_base(
+        &deployment,
+        settings.as_ref().map_or(0, |found| found.revision),
+    );
     let settings = settings.and_then(|found| CodeSettings::of(found.spec.as_ref()?).cloned());
     Ok(PushCodeResponse {
         flow: Some(flow),
         version: reply.version,
         settings: settings.unwrap_or_default().settings,
         notes,
+        base: Some(base),
         ..PushCodeResponse::default()
     })
 }
@@ -190,6 +203,7 @@ fn answer(
         !(pushed.settings.contains_key(*name) || request.settings.contains_key(*name))
     };
     pushed.missing_settings = read.filter(is_missing).map(str::to_owned).collect();
+    pushed.base = None;
     pushed.node = Language::of(&request.file).id().to_owned();
     if let Some(flow) = &mut pushed.flow {
         let draft = document(&mem::take(&mut flow.document))?;

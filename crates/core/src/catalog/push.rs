@@ -3,14 +3,17 @@
 
 use prost::Message as _;
 use serde_json::{Value, json};
-use tidemill_api::v1::PushCodeRequest;
+use tidemill_api::v1::{CodeSettings, PushBase, PushCodeRequest};
 use tidemill_flow::{
     content_hash,
     python::{self, PushedCode},
 };
 use tidemill_rows::{
     Hash,
-    table::{FlowRow, FlowVersionRow, flow_version_by_hash_key, flow_version_key},
+    table::{
+        DeploymentRow, FlowRow, FlowStatus, FlowVersionRow, flow_version_by_hash_key,
+        flow_version_key,
+    },
 };
 use tidemill_types::{
     FlowId, Scope,
@@ -27,7 +30,7 @@ use crate::{
     DecideError, Rejection,
     command::CatalogReply,
     owners::{CONTROL, require_in},
-    resource::Resources,
+    resource::{self, Resources},
     write_buffer::{Damage, Rows},
 };
 
@@ -47,7 +50,7 @@ impl Catalog {
             request_id: String::new(),
             new_flow_id: String::new(),
             check_only: false,
-            checked_version: None,
+            base: None,
             ..request.clone()
         };
         let fingerprint = fingerprint("push code", &[&meaning.encode_to_vec()]);
@@ -133,7 +136,16 @@ impl Catalog {
             remove: &[],
             again: false,
         };
-        self.set_settings(scope, &name, &change, request_id, rows)?;
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let stored = resources.stored(&resource::id::<CodeSettings>(&name))?;
+        let revision = stored.map_or(0, |stored| stored.revision);
+        let is_late = request
+            .base
+            .is_some_and(|base| base.settings_revision != revision);
+        let set = self.set_settings(scope, &name, &change, request_id, rows)?;
+        if is_late && set.changed && !request.settings.is_empty() {
+            return Err(overtaken("changed the settings").into());
+        }
         let version = published.version;
         let found = FlowIn {
             flow: id,
@@ -224,17 +236,11 @@ impl Catalog {
     ) -> Result<Option<FlowId>, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, deployment) = self.deployment_or_new(found, rows)?;
-        // Installing can take minutes. A later push, stop or rollback must not be undone.
-        let expected = request.checked_version.unwrap_or(deployment.version);
-        if ![expected, version].contains(&deployment.version) {
-            let change = match deployment.version {
-                0 => "stopped or deleted the flow".to_owned(),
-                other => format!("started version {other}"),
-            };
-            let reason = format!(
-                "somebody has {change} during this push, so nothing was changed: push again if your code is to run instead"
-            );
-            return Err(Rejection::invalid("flow", reason).into());
+        let is_late = request
+            .base
+            .is_some_and(|base| base != push_base(&deployment, base.settings_revision));
+        if is_late && deployment.version != version {
+            return Err(overtaken("started, stopped or deleted the flow").into());
         }
         self.check_first_start(scope, found, &deployment, rows)?;
         let carried = self.carry_over(scope, version, &deployment, rows)?;
@@ -295,6 +301,24 @@ impl Catalog {
         let row = self.flow(id, rows)?;
         row.ok_or_else(|| Damage::Missing(format!("the flow {id}")))
     }
+}
+
+/// Returns the state of a flow that must not change during a push.
+#[must_use]
+pub fn push_base(deployment: &DeploymentRow, settings_revision: u64) -> PushBase {
+    PushBase {
+        activation: deployment.activation,
+        settings_revision,
+        is_running: matches!(deployment.status, FlowStatus::Starting | FlowStatus::Active),
+    }
+}
+
+/// Rejects a push that would undo a later change. Installing its packages can take minutes.
+fn overtaken(change: &str) -> Rejection {
+    let reason = format!(
+        "somebody has {change} during this push, so the push has changed nothing: look at the flow, and push again"
+    );
+    Rejection::invalid("flow", reason)
 }
 
 /// Reads the code in a request.

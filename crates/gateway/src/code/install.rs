@@ -123,6 +123,10 @@ pub(super) async fn install(
                 return Ok(Some(note.to_owned()));
             }
         };
+        if state == ExecutionState::Cancelled {
+            let reason = "somebody has cancelled the check of this push, for example by deleting the flow: push again";
+            return Err(AskError::Rejected(Rejection::invalid("flow", reason)).into());
+        }
         if state != ExecutionState::Succeeded {
             return Err(not_loaded(caller, &trial).await?.into());
         }

@@ -133,7 +133,7 @@ async fn slow_push_does_not_undo_a_stop() {
     let cluster = Cluster::start(1).await;
     let mut worker = cluster.worker(4, 0).await;
     let mut client = CodeServiceClient::new(cluster.channel.clone());
-    for (number, is_stopped) in [(1, false), (2, true), (2, false)] {
+    for (number, is_stopped) in [(1, false), (2, true), (2, true), (2, false)] {
         let push = client.push_code(PushCodeRequest {
             flow: "signup".into(),
             file: "signup.py".into(),
@@ -143,6 +143,12 @@ async fn slow_push_does_not_undo_a_stop() {
         let load = async {
             let task = worker.task().await;
             if is_stopped {
+                // The second time, the flow is inactive before and after this.
+                let start = StartFlowRequest {
+                    flow: "signup".into(),
+                    ..StartFlowRequest::default()
+                };
+                cluster.flows().start_flow(start).await.expect("started");
                 let stop = StopFlowRequest {
                     flow: "signup".into(),
                     ..StopFlowRequest::default()

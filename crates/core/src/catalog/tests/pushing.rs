@@ -1,7 +1,7 @@
 //! Tests of pushed code: all of a push takes effect, or nothing.
 
 use tidemill_api::v1::{
-    ChangeCodeSettingsRequest, CodeSetting, CodeSettings, PushCodeRequest, resource::Spec,
+    ChangeCodeSettingsRequest, CodeSetting, CodeSettings, PushBase, PushCodeRequest, resource::Spec,
 };
 use tidemill_types::{Permissions, limits::PYTHON_SOURCE_BYTES_MAX};
 
@@ -127,10 +127,15 @@ fn same_file_again_changes_nothing_and_another_replaces_the_version() {
     assert!(armed.expect("accepted").changed);
     // It must also have begun after the first one.
     let slow = |request: &PushCodeRequest| PushCodeRequest {
-        checked_version: Some(0),
+        base: Some(PushBase::default()),
         ..request.clone()
     };
     bench.rejects(&Scope::open(), slow(&next), "flow");
+    let other_region = PushCodeRequest {
+        settings: [setting("region", "\"us\"")].into(),
+        ..signup("d")
+    };
+    bench.rejects(&Scope::open(), slow(&other_region), "flow");
     assert_eq!(bench.push(slow(&signup("d"))), Ok(same));
     assert_eq!(bench.push(next).expect("pushed").version, 2);
     assert_eq!(bench.status_of(flow), (FlowStatus::Starting, 2));
