@@ -78,7 +78,10 @@ test('open orders over 100 are posted to another system, without a line of YAML'
   await expect(page.getByRole('region', { name: 'Output' })).toContainText('Succeeded')
 
   await add(page, 'filter', 'Filter')
-  await input.getByRole('button', { name: /^status .?open/ }).first().click()
+  await input
+    .getByRole('button', { name: /^status .?open/ })
+    .first()
+    .click()
   await page.getByPlaceholder('Value', { exact: true }).fill('1')
   await expect(page.getByText('status is a text, so it never equals 1')).toBeVisible()
   await checkAccess(page)

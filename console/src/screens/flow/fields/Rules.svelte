@@ -106,7 +106,9 @@
       </button>
     </div>
     {#if mismatches.includes(index)}
-      <p role="alert">In this message, {field} is a text, so it never equals {value}. Type "{value}" with the quotes.</p>
+      <p role="alert">
+        In this message, {field} is a text, so it never equals {value}. Type "{value}" with the quotes.
+      </p>
     {/if}
   {/each}
   <button type="button" class="button small add" onclick={() => change(rows.length, {})}>
