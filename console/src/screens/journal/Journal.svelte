@@ -12,7 +12,7 @@
   import Panel from '../../ui/Panel.svelte'
   import Table, { type Column } from '../../ui/Table.svelte'
   import { type Line, firstBreak } from './chain'
-  import Record from './Record.svelte'
+  import RecordDetail from './RecordDetail.svelte'
   import { LINES_MAX, Tail } from './tail.svelte'
 
   const execution = $derived(route.get('execution'))
@@ -130,7 +130,7 @@
         >
           {#snippet row({ record }: Line)}
             {#if record}
-              {@const id = idText('exe', record.executionId)}
+              {const id = $derived(idText('exe', record.executionId))}
               <td class="number">
                 <a href={href('journal', { ...filters(), record: `${record.seq}` })}>{record.seq}</a>
               </td>
@@ -155,7 +155,7 @@
     </div>
     {#if chosen?.record}
       <Panel title={chosen.record.kind} subtitle="record {chosen.record.seq}" onclose={() => route.set({ record: '' })}>
-        <Record record={chosen.record} hash={chosen.entry.hash} />
+        <RecordDetail record={chosen.record} hash={chosen.entry.hash} />
       </Panel>
     {/if}
   </div>
