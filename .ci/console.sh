@@ -53,7 +53,7 @@ build() {
     say "building the web console (about 20 s, the first time 1 minute)"
     if ! prepare; then
       rm -rf dist
-      say "cannot build the web console here: it needs Node.js 22.12, or a network to fetch it"
+      say "cannot build the web console here: it needs Node.js 26, or a network to fetch it"
       say "the server works without it; run 'make console' later"
       return
     fi

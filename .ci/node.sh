@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Prints the folder with a Node.js of version 22.12 or newer. With this folder in the PATH, `node` and `npm` work. If the
+# Prints the folder with a Node.js of version 26 or newer. With this folder in the PATH, `node` and `npm` work. If the
 # PATH lacks one of them, fetches both from PyPI into the cache. Fails if that is not possible.
 #
 # TIDEMILL_CACHE (default ~/.cache/tidemill) contains the fetched Node.js.
 set -euo pipefail
-version=24.19.0
+# The wheel contains the release 26.7.0. PyPI has all wheels of Node.js 26 only as pre-releases. They lack `Temporal`.
+version=26.7.0rc0
 target=${TIDEMILL_CACHE:-$HOME/.cache/tidemill}/node-$version
 say() { echo "node: $*" >&2; }
 
@@ -16,7 +17,7 @@ install_pip() {
   $as_root apt-get update -qq && $as_root apt-get install -y -qq --no-install-recommends python3-pip > /dev/null
 }
 
-is_new='const [a, b] = process.versions.node.split("."); process.exit(a > 22 || (a == 22 && b >= 12) ? 0 : 1)'
+is_new='process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)'
 found=$(command -v node || true)
 if [ -n "$found" ] && "$found" -e "$is_new" && command -v npm > /dev/null; then
   dirname "$found"

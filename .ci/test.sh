@@ -44,8 +44,8 @@ suite() {
   fi
 }
 
-# The tests of JavaScript need Node.js 20 and npm.
-if ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' 2> /dev/null || ! command -v npm > /dev/null; then
+# The tests of JavaScript need Node.js 26 and npm.
+if ! node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2> /dev/null || ! command -v npm > /dev/null; then
   node=$(.ci/node.sh)
   export PATH="$node:$PATH"
 fi
