@@ -36,10 +36,13 @@
   function isCurrent({ path }: Place): boolean {
     return route.path === path || route.path.startsWith(`${path}/`)
   }
+
+  /** The text on the menu's button. The button's name must contain it, because people say it to a voice control. */
+  const you = $derived(session.isPerson ? session.principal.slice(5) : 'More')
 </script>
 
 {#snippet place(each: Place)}
-  {@const environment = each.inEnvironment ? route.get('environment') : ''}
+  {const environment = $derived(each.inEnvironment ? route.get('environment') : '')}
   <a href={href(each.path, { environment })} aria-current={isCurrent(each) ? 'page' : undefined}>
     <Icon name={each.icon} size={20} />{each.label}
     {#if each.path === 'cluster' && trouble}<span class="trouble" title={trouble}>
@@ -70,12 +73,10 @@
   <div class="below">
     <button type="button" onclick={onfind} title="Find (Ctrl K)"><Icon name="search" size={20} />Find</button>
     {#each places.filter(({ below }) => below) as each (each.path)}{@render place(each)}{/each}
-    <Menu label="You and this page" look="you" from="left">
-      {#snippet button()}<Icon name="person" size={20} />{session.isPerson
-          ? session.principal.slice(5)
-          : 'More'}{/snippet}
+    <Menu label="{you}: you and this page" look="you" from="left">
+      {#snippet button()}<Icon name="person" size={20} />{you}{/snippet}
       {#if session.isPerson}
-        <p class="who"><b>{session.principal.slice(5)}</b><br />Tenant {session.tenant}</p>
+        <p class="who"><b>{you}</b><br />Tenant {session.tenant}</p>
       {/if}
       {#each THEMES as { theme, label } (theme)}
         <button type="button" onclick={() => chosen.choose(theme)} aria-pressed={chosen.theme === theme}>
@@ -96,7 +97,7 @@
         </a>
       {/if}
     </Menu>
-    <p class="live" class:lost role="status">
+    <p class={['live', { lost }]} role="status">
       <span class="dot"></span>{lost ? `Lost ${lost}` : 'Live'}
     </p>
   </div>

@@ -40,24 +40,24 @@
 </script>
 
 {#if node}
-  <button
-    type="button"
-    class="node {colour}"
-    class:selected={picture.isSelected(id)}
-    class:wrong={problem}
-    class:loop={node.isLoop}
-    data-node={id}
-    tabindex={picture.isStop(id) ? 0 : -1}
-    aria-label={spoken}
-    aria-current={picture.isSelected(id) ? 'true' : undefined}
-    title={problem ?? (node.name || does || undefined)}
-    onclick={(event) => picture.select(id, event)}
-  >
+  <div class={['node', colour, { selected: picture.isSelected(id), wrong: problem, loop: node.isLoop }]}>
     <svg class="sign" width="16" height="16" viewBox="0 0 24 24" aria-hidden="true">
       <path d={signOfNode(node.component, node.isLoop, node.waits)} />
     </svg>
     <span class="head">
-      <span class="name one-line">{title}</span>
+      <!-- Only the name is in the button, because people say the text of a button to a voice control. -->
+      <button
+        type="button"
+        class="name one-line"
+        data-node={id}
+        tabindex={picture.isStop(id) ? 0 : -1}
+        aria-label={spoken}
+        aria-current={picture.isSelected(id) ? 'true' : undefined}
+        title={problem ?? (node.name || does || undefined)}
+        onclick={(event) => picture.select(id, event)}
+      >
+        {title}
+      </button>
       {#if view?.progress}<span class="fact">{view.progress}</span>{/if}
       {#if view}<StateIcon state={view.state} label="" />{/if}
     </span>
@@ -66,21 +66,20 @@
           `.${node.function}`}
         {node.summary}{/if}
     </span>
-    {#if note}<span class="fact" class:failure={note.wrong}>{note.text}</span>
-    {:else if fact}<span class="fact" class:failure={view?.isFailure}>{fact}</span>{/if}
+    {#if note}<span class={['fact', { failure: note.wrong }]}>{note.text}</span>
+    {:else if fact}<span class={['fact', { failure: view?.isFailure }]}>{fact}</span>{/if}
     {#if view}
       <span class="bar">
         {#each view.parts as part, index (index)}
           <span
-            class="part {part.colour} {part.style}"
-            class:split={part.isSplit}
+            class={['part', part.colour, part.style, { split: part.isSplit }]}
             style:flex-grow={part.steps}
             style:--width="{100 / part.steps}%"
           ></span>
         {/each}
       </span>
     {/if}
-  </button>
+  </div>
   {#if picture.editing && !picture.readonly}
     <Handle type="target" position={Position.Top} />
     <Handle type="source" position={Position.Bottom} />
@@ -101,9 +100,7 @@
     background: var(--surface);
     color: var(--ink);
     box-shadow: var(--shadow);
-    font: inherit;
     text-align: left;
-    cursor: pointer;
     overflow: hidden;
     /* A change inside never moves anything outside, which saves a third of the time for each frame of a replay. */
     contain: strict;
@@ -135,7 +132,21 @@
   }
   .name {
     flex: 1;
+    padding: 0;
+    border: 0;
+    outline: 0;
+    background: none;
+    color: inherit;
     font: 600 13px/17px var(--sans);
+    text-align: inherit;
+    cursor: pointer;
+  }
+  /* The whole card takes the clicks of its button. */
+  .name::after {
+    content: '';
+    position: absolute;
+    inset: 0;
+    z-index: 1;
   }
   .function {
     grid-column: 2;
@@ -228,7 +239,7 @@
     border-color: var(--failed) var(--failed) transparent transparent;
   }
   .selected,
-  .node:focus-visible {
+  .node:has(:focus-visible) {
     outline: 2px solid var(--tide);
     outline-offset: 1px;
   }
