@@ -67,3 +67,15 @@ test('flow whose schedule is set to manual gets no webhook', async ({ page }) =>
   await dialog.getByRole('button', { name: 'Save schedule' }).click()
   await expect(page.getByLabel('Accept webhook requests')).not.toBeChecked()
 })
+
+test('schedule runs on the days that are ticked', async ({ page }) => {
+  await page.goto('flows/orders-to-crm/settings')
+  await page.getByRole('button', { name: /^Every 15 min, Mon–Fri/ }).click()
+  const dialog = page.getByRole('dialog', { name: 'Schedule' })
+  await dialog.getByLabel('On', { exact: true }).selectOption('Some days')
+  const days = dialog.getByRole('group', { name: 'Days' })
+  await expect(days.getByLabel('Mon')).toBeChecked()
+  for (const day of ['Wed', 'Sun', 'Mon']) await days.getByText(day).click()
+  await expect(days.getByLabel('Mon')).not.toBeChecked()
+  await expect(dialog.getByText('*/15 * * * 0,3', { exact: true })).toBeVisible()
+})

@@ -19,15 +19,15 @@
 </script>
 
 {#if href !== undefined}
-  <a {href} {title} class="chip" class:chosen class:square class:dashed aria-current={chosen ? 'true' : undefined}>
+  <a {href} {title} class={['chip', { chosen, square, dashed }]} aria-current={chosen ? 'true' : undefined}>
     {@render children()}
   </a>
 {:else if onclick}
-  <button type="button" {onclick} {title} class="chip" class:chosen class:square class:dashed aria-pressed={chosen}>
+  <button type="button" {onclick} {title} class={['chip', { chosen, square, dashed }]} aria-pressed={chosen}>
     {@render children()}
   </button>
 {:else}
-  <span {title} class="chip" class:square class:dashed>{@render children()}</span>
+  <span {title} class={['chip', { square, dashed }]}>{@render children()}</span>
 {/if}
 
 <style>

@@ -24,7 +24,7 @@
   <select
     aria-label="Environment"
     title="Environment"
-    class:other={chosen !== DEFAULT}
+    class={{ other: chosen !== DEFAULT }}
     value={chosen}
     onchange={(event) => onchange(event.currentTarget.value)}
   >

@@ -29,7 +29,7 @@
   const described = $derived(mistake ? `${id}-wrong` : hint ? `${id}-hint` : undefined)
 </script>
 
-<div class="field" class:beside>
+<div class={['field', { beside }]}>
   <label for={id}>{label}</label>
   <div class="control">
     {@render children({ id, 'aria-invalid': mistake ? 'true' : undefined, 'aria-describedby': described })}

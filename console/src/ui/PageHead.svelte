@@ -19,7 +19,7 @@
 
 <svelte:head><title>{title} · Tidemill</title></svelte:head>
 
-<header class:tabbed={tabs}>
+<header class={{ tabbed: tabs }}>
   <div class="left">
     <div class="line">
       <h1 class="one-line">{title}</h1>

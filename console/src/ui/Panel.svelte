@@ -35,10 +35,9 @@
 <!-- Tab reaches the content, so that the arrow keys can scroll it. -->
 <aside
   bind:this={aside}
-  class="panel"
+  class={['panel', { all: width === 'all' }]}
   aria-label={title}
   tabindex="-1"
-  class:all={width === 'all'}
   style:width={width === 'all' ? undefined : `${width}px`}
 >
   <h1 class="spoken">{title}</h1>

@@ -24,7 +24,7 @@
 </script>
 
 <!-- @component The search of a page. `/` leads to it, and its text is a part of the address. -->
-<div class="search" class:all={width === 'all'} style:width={width === 'all' ? undefined : `${width}px`}>
+<div class={['search', { all: width === 'all' }]} style:width={width === 'all' ? undefined : `${width}px`}>
   <Icon name="search" size={14} />
   <input type="search" aria-label={label} {placeholder} value={route.get(name)} oninput={type} />
   <kbd aria-hidden="true">/</kbd>

@@ -13,7 +13,7 @@
 
 <div class="segments" role="radiogroup" aria-label={label}>
   {#each options as option (option.value)}
-    <label class:chosen={option.value === value}>
+    <label class={{ chosen: option.value === value }}>
       <input type="radio" {name} value={option.value} bind:group={value} onchange={() => onchange?.(option.value)} />
       {option.label}
     </label>

@@ -38,7 +38,7 @@
     <circle cx="8" cy="8" r="6" class="line track" />
     <path class="line turn" d="M8 2a6 6 0 0 1 6 6" />
   {:else}
-    <circle cx="8" cy="8" r="6" class="line" class:dashed={look.sign === 'dashed'} />
+    <circle cx="8" cy="8" r="6" class={['line', { dashed: look.sign === 'dashed' }]} />
   {/if}
 </svg>
 

@@ -84,7 +84,9 @@
   <thead>
     <tr>
       {#each columns as column (column.title)}
-        <th scope="col" class:right={column.right}><span class:spoken={column.silent}>{column.title}</span></th>
+        <th scope="col" class={{ right: column.right }}>
+          <span class={{ spoken: column.silent }}>{column.title}</span>
+        </th>
       {/each}
     </tr>
   </thead>

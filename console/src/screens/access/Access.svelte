@@ -76,7 +76,7 @@
     </PageHead>
     <Data from={found}>
       {#snippet children(all)}
-        {@const shown = all.filter(({ name }) => name.toLowerCase().includes(search))}
+        {const shown = $derived(all.filter(({ name }) => name.toLowerCase().includes(search)))}
         {#if shown.length === 0}
           <Empty text={search ? `No ${list.one} has this name.` : `There is no ${list.one} yet.`}>
             {#if search}
@@ -100,20 +100,20 @@
                   {#if isUnsaved(list.kind, one.name)}<span class="quiet">not saved</span>{/if}
                 </td>
                 {#if list.path === 'tokens'}
-                  {@const token = tokenOf(one)}
-                  {@const expires = ms(token?.expiresAt)}
+                  {const token = $derived(tokenOf(one))}
+                  {const expires = $derived(ms(token?.expiresAt))}
                   <td>{token ? ownerOf(token) : ''}</td>
                   <td class="mono">…{token?.lastFour}</td>
-                  <td class:soon={expires !== undefined && expires - now() < 14 * DAY}>
+                  <td class={{ soon: expires !== undefined && expires - now() < 14 * DAY }}>
                     {#if expires}<Time at={expires} as="ago" />{:else}never{/if}
                   </td>
                   <td class="quiet"><Time at={ms(token?.lastUsedAt)} as="ago" /></td>
                 {:else if list.path === 'roles'}
-                  {@const role = roleOf(one)}
+                  {const role = $derived(roleOf(one))}
                   <td>{role.description}</td>
                   <td class="quiet" title={role.permissions.join('\n')}>{role.permissions.join(', ')}</td>
                 {:else}
-                  {@const account = accountOf(one)}
+                  {const account = $derived(accountOf(one))}
                   <td>{account.text}</td>
                   <td>
                     {grantWords(grantsOf(account))}

@@ -82,7 +82,7 @@
           <dt>{area}</dt>
           <dd>
             {#each permissions as permission (permission)}
-              {@const isOwn = session.can(permission) || form.permissions.includes(permission)}
+              {const isOwn = $derived(session.can(permission) || form.permissions.includes(permission))}
               <label title={isOwn ? permission : 'You cannot give what you do not have'}>
                 <input
                   type="checkbox"

@@ -82,8 +82,8 @@
         <h2 class="label">{day}</h2>
         <ul>
           {#each ofDay as { seq, at, person, flow, words, version, times } (seq)}
-            {@const name = names.data?.get(flow)}
-            {@const address = `flows/${encodeURIComponent(name ?? '')}`}
+            {const name = $derived(names.data?.get(flow))}
+            {const address = $derived(`flows/${encodeURIComponent(name ?? '')}`)}
             <li>
               <time class="mono quiet" title={utc(at)}>{clock(at).slice(0, 5)}</time>
               <b>{person}</b>

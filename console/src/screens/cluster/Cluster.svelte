@@ -84,7 +84,7 @@
         {/if}
       </p>
       {#each found.problems as problem (line(problem))}
-        <p class="problem" class:urgent={problem.urgent} role="status">{line(problem)}</p>
+        <p class={['problem', { urgent: problem.urgent }]} role="status">{line(problem)}</p>
       {/each}
       <ErrorNote action={transfer} />
       <Table label="Nodes" columns={NODES} rows={found.members} key={({ id }) => `${id}`}>
@@ -116,8 +116,8 @@
       <h2>Partitions</h2>
       <Table label="Partitions" columns={PARTITIONS} rows={found.partitions} key={({ id }) => id} height={30}>
         {#snippet row(partition: PartitionStatus)}
-          {@const isGood = partition.leader !== 0n && !partition.fault}
-          {@const nodes = found.replicas && partition.id !== 0 ? nodesOf(partition) : 'all'}
+          {const isGood = $derived(partition.leader !== 0n && !partition.fault)}
+          {const nodes = $derived(found.replicas && partition.id !== 0 ? nodesOf(partition) : 'all')}
           <td><StateIcon state={isGood ? 'succeeded' : 'failed'} label={isGood ? 'Running' : 'Stopped'} /></td>
           <td>{partition.id === 0 ? 'Catalog' : partition.id}</td>
           <td title={nodes}>{nodes}</td>

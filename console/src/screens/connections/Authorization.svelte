@@ -96,7 +96,7 @@
 
 <!-- @component The tokens that a connection has from its provider, and the button that gets new ones. -->
 {#if hasTokens && connection && !connection.disabled}
-  <div class="status" class:wrong={!isReady}>
+  <div class={['status', { wrong: !isReady }]}>
     <StateIcon state={isReady ? 'succeeded' : 'dead'} label="" />
     <p>
       {#if isReady}
@@ -111,8 +111,7 @@
     {#if session.can('connections.write', environments.of(resource.name))}
       <button
         type="button"
-        class="button small"
-        class:first={!isReady}
+        class={['button small', { first: !isReady }]}
         onclick={run}
         disabled={authorize.running || hasDraft}
         title={hasDraft ? 'Save your changes first' : undefined}

@@ -310,7 +310,7 @@
     {/if}
     <div class="fields">
       {#each fields as field (field.name)}
-        <div class:wide={isWide(field)} class:short={field.name === 'prefix' || field.name === 'in'}>
+        <div class={{ wide: isWide(field), short: field.name === 'prefix' || field.name === 'in' }}>
           {#if field.isSecret}
             <SecretField
               label={field.label}
@@ -337,7 +337,7 @@
                 {:else}
                   <input
                     {...attributes}
-                    class:mono={isWide(field)}
+                    class={{ mono: isWide(field) }}
                     value={form.texts[field.name] ?? ''}
                     oninput={(event) => change({ texts: { ...form.texts, [field.name]: event.currentTarget.value } })}
                   />

@@ -82,9 +82,11 @@
     </PageHead>
     <Data from={list}>
       {#snippet children(connections)}
-        {@const shown = connections.filter((one) => {
-          return `${one.name} ${connectionOf(one)?.baseUrl ?? ''}`.toLowerCase().includes(search)
-        })}
+        {const shown = $derived(
+          connections.filter((one) => {
+            return `${one.name} ${connectionOf(one)?.baseUrl ?? ''}`.toLowerCase().includes(search)
+          }),
+        )}
         {#if connections.length === 0}
           <Empty
             text="A connection is an API, a database, a folder or a mail server that flows use: its address, and the secrets that it wants."
@@ -105,10 +107,10 @@
               follow
             >
               {#snippet row(one: Resource)}
-                {@const connection = connectionOf(one)}
-                {@const { state, problem } = look(one)}
-                {@const type = connection?.auth?.type || 'none'}
-                {@const flows = used.data?.(one.name)?.length ?? 0}
+                {const connection = $derived(connectionOf(one))}
+                {const { state, problem } = $derived(look(one))}
+                {const type = $derived(connection?.auth?.type || 'none')}
+                {const flows = $derived(used.data?.(one.name)?.length ?? 0)}
                 <td><StateIcon {state} label={problem || 'ready'} /></td>
                 <td>
                   <a href={href(`connections/${encodeURIComponent(one.name)}`, { q: route.get('q') })}>{one.name}</a>
@@ -129,7 +131,7 @@
     </Data>
   </div>
   {#if isNew || list.data}
-    {@const resource = list.data?.find(({ name }) => name === chosen)}
+    {const resource = $derived(list.data?.find(({ name }) => name === chosen))}
     {#if isNew || resource}
       {#key chosen}
         <ConnectionPanel

@@ -8,7 +8,7 @@
 
 <!-- @component How far the test of a connection came, from each machine that has sent it. -->
 {#each resultsOf(checks) as { machine, ok, text } (machine)}
-  <p role="status" class:wrong={!ok}>
+  <p role="status" class={{ wrong: !ok }}>
     <StateIcon state={ok ? 'succeeded' : 'dead'} label="" />
     <span>
       {#if machine}<b>{machine}:</b>{' '}{/if}{text}

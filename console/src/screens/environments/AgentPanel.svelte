@@ -95,7 +95,7 @@
     </header>
     <ul>
       {#each agent.connections as name (name)}
-        {@const result = results.get(name)}
+        {const result = $derived(results.get(name))}
         <li>
           {#if usable.includes(name)}<a href={href(`connections/${encodeURIComponent(name)}`)}>{name}</a>
           {:else}{name}{/if}
@@ -111,8 +111,8 @@
     <header><h3>Machines</h3></header>
     <ul>
       {#each agent.machines as one (one.machine?.name)}
-        {@const { state, words } = machineLook(one)}
-        {@const clock = clockWords(one.machine?.clockAheadMs ?? 0n)}
+        {const { state, words } = $derived(machineLook(one))}
+        {const clock = $derived(clockWords(one.machine?.clockAheadMs ?? 0n))}
         <li>
           <p class="state"><StateIcon {state} label="" /> <b>{one.machine?.name}</b> {words}</p>
           <dl>

@@ -68,7 +68,7 @@
     {#if isNew}<InviteDialog onclose={() => (isNew = false)} />{/if}
     <Data from={list}>
       {#snippet children({ all, missing })}
-        {@const shown = all.filter(({ name }) => name.toLowerCase().includes(search))}
+        {const shown = $derived(all.filter(({ name }) => name.toLowerCase().includes(search)))}
         {#if missing > 0}
           <p class="note">{counted(missing, 'partition')} without a leader: the numbers of steps may be too low.</p>
         {/if}
@@ -84,7 +84,7 @@
           <div class="table">
             <Table label="Agents" columns={COLUMNS} rows={shown} key={({ name }) => name} current={chosen} main follow>
               {#snippet row(one: AgentState)}
-                {@const { state, words } = agentLook(one)}
+                {const { state, words } = $derived(agentLook(one))}
                 <td>
                   <a href={href(`environments/agents/${encodeURIComponent(one.name)}`, { q: route.get('q') })}>
                     {one.name}

@@ -109,10 +109,10 @@
                 </td>
                 <td class="mono">{one.latestVersion || 'draft'}</td>
                 {#each names as name (name)}
-                  {@const deployment = deploymentIn(one, name)}
-                  {@const { state, words } = lookOf(deployment)}
-                  {@const back = deployment?.takenBack.findLast(({ version }) => version > deployment.version)}
-                  <td class:quiet={!deployment?.version}>
+                  {const deployment = $derived(deploymentIn(one, name))}
+                  {const { state, words } = $derived(lookOf(deployment))}
+                  {const back = $derived(deployment?.takenBack.findLast(({ version }) => version > deployment.version))}
+                  <td class={{ quiet: !deployment?.version }}>
                     <StateIcon {state} label={deployment?.status === FlowStatus.ACTIVE ? 'active' : ''} />
                     <span class="words">{words}</span>
                     {#if deployment?.statusReason}

@@ -50,11 +50,11 @@
   {#if flow.latestVersion === 0}<p class="quiet">Nothing is published yet, so nothing can be deployed.</p>{/if}
   <ErrorNote action={stop} />
   {#each environments as environment (environment)}
-    {@const deployment = deploymentIn(flow, environment)}
-    {@const { state, words } = lookOf(deployment)}
-    {@const status = deployment?.status ?? FlowStatus.INACTIVE}
-    {@const isActive = status === FlowStatus.ACTIVE}
-    {@const verb = deployment && !isActive ? 'Start' : 'Deploy'}
+    {const deployment = $derived(deploymentIn(flow, environment))}
+    {const { state, words } = $derived(lookOf(deployment))}
+    {const status = $derived(deployment?.status ?? FlowStatus.INACTIVE)}
+    {const isActive = $derived(status === FlowStatus.ACTIVE)}
+    {const verb = $derived(deployment && !isActive ? 'Start' : 'Deploy')}
     <section aria-label={environment}>
       <header>
         <h3 class="one-line">{environment}</h3>

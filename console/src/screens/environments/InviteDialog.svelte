@@ -41,7 +41,7 @@
     {#snippet children(field)}<input {...field} class="mono" bind:value={address} />{/snippet}
   </Field>
   {#if invited}
-    {@const command = joinCommand(address.trim(), invited.invitation, invited.authorityHash)}
+    {const command = $derived(joinCommand(address.trim(), invited.invitation, invited.authorityHash))}
     <p>Run this on the machine. It works once, within an hour. Keep it secret.</p>
     <p><code>{command}</code> <Copy text={command} what="the command" /></p>
   {/if}

@@ -75,11 +75,10 @@
   <div class="causes">
     <h2 class="label">Why they failed</h2>
     {#each shown as cause (causeText(cause) + cause.state)}
-      {@const text = causeText(cause)}
+      {const text = $derived(causeText(cause))}
       <button
         type="button"
-        class="cause"
-        class:chosen={text === chosen}
+        class={['cause', { chosen: text === chosen }]}
         aria-pressed={text === chosen}
         title="In {cause.flowName}"
         onclick={() => route.set({ cause: text === chosen ? undefined : text, state: undefined })}

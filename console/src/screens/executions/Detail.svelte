@@ -191,8 +191,7 @@
         {:else if dead > 0}
           <button
             type="button"
-            class="button"
-            class:first={!isOld}
+            class={['button', { first: !isOld }]}
             onclick={() => redrive.run(undefined)}
             disabled={redrive.running}
           >
@@ -273,8 +272,7 @@
             {#if session.can('executions.control', execution?.environment) && (dead > 0 || !isPast)}
               <button
                 type="button"
-                class="button small"
-                class:first={!isOld}
+                class={['button small', { first: !isOld }]}
                 onclick={() => redrive.run(failed)}
                 disabled={redrive.running}
               >
@@ -282,7 +280,12 @@
               </button>
             {/if}
             {#if version > 0}
-              <button type="button" class="button small" class:first={isOld} onclick={anew.run} disabled={anew.running}>
+              <button
+                type="button"
+                class={['button small', { first: isOld }]}
+                onclick={anew.run}
+                disabled={anew.running}
+              >
                 Start anew with version {version}
               </button>
             {/if}

@@ -14,7 +14,7 @@
 </script>
 
 <div class="page">
-  <div class="list" class:beside={open}>
+  <div class={['list', { beside: open }]}>
     <List bind:this={list} {open} address={(id) => href(`executions/${id}`, filters)} />
   </div>
   {#if open}

@@ -186,7 +186,11 @@
   {#if meaning?.words}<p class="note">{meaning.words}</p>{/if}
   <ErrorNote error={understood.error} />
 
-  <div class="rows" class:old={list.newest.data && list.newest.data.key !== key} bind:this={scroller} onscroll={scroll}>
+  <div
+    class={['rows', { old: list.newest.data && list.newest.data.key !== key }]}
+    bind:this={scroller}
+    onscroll={scroll}
+  >
     <Data from={list.newest} lines={14}>
       {#snippet children(newest)}
         {#if newest && shown.length > 0}

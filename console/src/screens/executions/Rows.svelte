@@ -41,7 +41,7 @@
 
 <Table label="Executions" columns={COLUMNS} {rows} key={({ id }) => id} current={open} height={28} main follow>
   {#snippet row(one: Execution)}
-    {@const cause = causeWords(one)}
+    {const cause = $derived(causeWords(one))}
     <td><StateIcon state={executionState(one.state)} /></td>
     <td title={[one.label, cause || one.id].filter(Boolean).join(', ')}>
       <a href={address(one.id)} onclick={click}>

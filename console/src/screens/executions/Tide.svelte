@@ -81,7 +81,7 @@ the same as dragging, for people without a pointer.
 >
   <svg {width} height={HEIGHT} aria-hidden="true">
     {#if marked}
-      {@const step = width / bars.length}
+      {const step = $derived(width / bars.length)}
       <rect
         class="marked"
         x={Math.min(...marked) * step}

@@ -76,7 +76,7 @@
         id="function-{index}"
         role="option"
         aria-selected={index === current}
-        class:current={index === current}
+        class={{ current: index === current }}
         onclick={() => add(each.result)}
       >
         <svg width="16" height="16" viewBox="0 0 24 24" aria-hidden="true"><path d={sign(each)} /></svg>

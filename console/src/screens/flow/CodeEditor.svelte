@@ -68,7 +68,7 @@
   }
 </script>
 
-<div class="editor" class:full>
+<div class={['editor', { full }]}>
   <div class="host" bind:this={host}></div>
   {#if !editor}<pre>{value}</pre>{/if}
 </div>

@@ -71,7 +71,7 @@
 <Panel title="Settings" width={384}>
   <fieldset disabled={!canWrite}>
     {#each settings as setting, index (setting.name)}
-      {@const pointer = pointerTo(setting.name)}
+      {const pointer = $derived(pointerTo(setting.name))}
       <Field
         label={setting.name}
         hint={hint(setting)}

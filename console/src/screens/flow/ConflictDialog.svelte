@@ -36,11 +36,11 @@
     <thead><tr><th scope="col">Part</th><th scope="col">Mine</th><th scope="col">Theirs</th></tr></thead>
     <tbody>
       {#each conflicts as { part, name, mine, theirs: other, members, suggested } (`${part} ${name}`)}
-        {@const key = `${part} ${name}`}
+        {const key = $derived(`${part} ${name}`)}
         <tr>
           <th scope="row">{name}</th>
           {#each [['mine', mine], ['theirs', other]] as const as [whose, text] (whose)}
-            <td class:chosen={choice(key, suggested) === whose}>
+            <td class={{ chosen: choice(key, suggested) === whose }}>
               <label>
                 <input
                   type="radio"

@@ -19,13 +19,17 @@
 {#if edge && line}
   {#if picture.editing}<path class="touch" d={line.path} />{/if}
   <path
-    class="line"
-    class:error={isError}
-    class:passed={at}
-    class:live={at?.live}
-    class:editing={picture.editing}
-    class:selected={picture.isSelected(id)}
-    class:wrong={problem}
+    class={[
+      'line',
+      {
+        error: isError,
+        passed: at,
+        live: at?.live,
+        editing: picture.editing,
+        selected: picture.isSelected(id),
+        wrong: problem,
+      },
+    ]}
     d={line.path}
     marker-end={line.back ? 'url(#up)' : undefined}
   />
@@ -35,10 +39,7 @@
         <button
           type="button"
           tabindex="-1"
-          class="label"
-          class:on-error={isError}
-          class:selected={picture.isSelected(id)}
-          class:wrong={problem}
+          class={['label', { 'on-error': isError, selected: picture.isSelected(id), wrong: problem }]}
           title={problem ?? edge.condition}
           aria-label={spoken}
           onclick={(event) => picture.select(id, event)}
@@ -57,7 +58,7 @@
           +
         </button>
       {:else}
-        <span class="label" class:on-error={isError} class:mono={label && !isError} title={edge.condition || undefined}>
+        <span class={['label', { 'on-error': isError, mono: label && !isError }]} title={edge.condition || undefined}>
           {label}
           {#if count}<b>{count}</b>{/if}
         </span>

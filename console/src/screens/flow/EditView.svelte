@@ -255,7 +255,7 @@
     >
       {@render children()}
       {#if canEdit}
-        <button type="button" class="button" class:first={isBlank} onclick={() => addAfter(node?.key)}>
+        <button type="button" class={['button', { first: isBlank }]} onclick={() => addAfter(node?.key)}>
           Add node <kbd>A</kbd>
         </button>
       {/if}
@@ -305,7 +305,7 @@
 </div>
 
 {#if removed?.after === draft.text}
-  {@const { words, before } = removed}
+  {const { words, before } = $derived(removed)}
   <p class="removed">
     {words} <button type="button" class="button small" onclick={() => draft.change(before)}>Undo</button>
   </p>

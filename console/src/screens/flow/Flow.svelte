@@ -307,7 +307,7 @@
 <div class="flow">
   <PageHead title={name} {tabs}>
     {#snippet facts()}
-      {@const stored = loaded.data?.flow}
+      {const stored = $derived(loaded.data?.flow)}
       {#if stored}
         <EnvironmentChoice
           value={environment}

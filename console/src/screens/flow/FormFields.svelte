@@ -22,10 +22,10 @@
 
 <!-- @component The fields of a form, for the person who fills it in. -->
 {#each fields as { name, type, optional, defaultJson, description }, index (name)}
-  {@const label = optional ? `${name} (optional)` : name}
-  {@const text = filled.texts.get(name) ?? ''}
-  {@const usual = textOf(readJson(defaultJson))}
-  {@const wrong = isChecked ? filled.wrong.get(name) : undefined}
+  {const label = $derived(optional ? `${name} (optional)` : name)}
+  {const text = $derived(filled.texts.get(name) ?? '')}
+  {const usual = $derived(textOf(readJson(defaultJson)))}
+  {const wrong = $derived(isChecked ? filled.wrong.get(name) : undefined)}
   {#if type === 'boolean'}
     <!-- Not a checkbox: a person who has overlooked the question must not answer it with no. -->
     <fieldset aria-describedby={wrong || description ? `${id}-${index}` : undefined}>
@@ -51,7 +51,7 @@
         {:else}
           <input
             {...field}
-            class:mono={type !== 'string'}
+            class={{ mono: type !== 'string' }}
             autocomplete="off"
             placeholder={usual}
             value={text}

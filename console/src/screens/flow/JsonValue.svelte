@@ -41,16 +41,16 @@
 
 <!-- @component A value of a message: names on the left, values on the right, lists and objects to open. -->
 {#if json.kind !== 'object' && json.kind !== 'list'}
-  <span class="value" class:plain={json.kind === 'string'} class:null={json.text === 'null' && json.kind === 'word'}>
+  <span class={['value', { plain: json.kind === 'string', null: json.text === 'null' && json.kind === 'word' }]}>
     <LongText text={json.text} />
   </span>
 {:else if entries.length === 0}
   <span class="value">{json.kind === 'list' ? '[]' : '{}'}</span>
 {:else}
-  <div class="members" class:inner={depth > 0}>
+  <div class={['members', { inner: depth > 0 }]}>
     {#each entries.slice(0, shown) as [name, value], index (index)}
       {#if size(value) > 0}
-        {@const isShown = opened[index] ?? isOpen(value, entries.length)}
+        {const isShown = $derived(opened[index] ?? isOpen(value, entries.length))}
         <details class="group" open={isShown} ontoggle={(event) => (opened[index] = event.currentTarget.open)}>
           <summary>{name} <span class="closed">{summary(value)}</span></summary>
           {#if isShown}<JsonValue json={value} depth={depth + 1} />{/if}

@@ -84,8 +84,8 @@
 <fieldset {@attach !isLiteral && accepts}>
   <legend>{label}</legend>
   {#each [...rows, EMPTY] as row, index (index)}
-    {@const isNew = index === rows.length}
-    {@const mistake = wrong(row, index)}
+    {const isNew = $derived(index === rows.length)}
+    {const mistake = $derived(wrong(row, index))}
     <div class="row">
       <input
         class="mono"

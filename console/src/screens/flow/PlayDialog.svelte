@@ -145,7 +145,7 @@
       >
         <option value="">my own</option>
         {#each earlier.data ?? [] as execution (execution.id)}
-          {@const at = ms(execution.startedAt) ?? 0}
+          {const at = $derived(ms(execution.startedAt) ?? 0)}
           <option value={execution.id}>
             {moment(at).includes(',') ? moment(at) : clock(at)}, {LOOKS[executionState(execution.state)].word}, {execution.label ||
               shortId(execution.id)}

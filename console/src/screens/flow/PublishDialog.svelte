@@ -178,8 +178,7 @@
     {#if publishes && isAllowed}
       <button
         type="button"
-        class="button"
-        class:first={!canDeploy}
+        class={['button', { first: !canDeploy }]}
         disabled={run.running || review.isOutdated}
         onclick={() => void go(false)}
       >

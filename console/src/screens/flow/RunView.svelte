@@ -287,8 +287,7 @@
         {#if session.can('executions.control', environment) && (dead > 0 || watched.isRunning)}
           <button
             type="button"
-            class="button small"
-            class:first={!isOld}
+            class={['button small', { first: !isOld }]}
             onclick={() => redrive.run(failed.number)}
             disabled={redrive.running}
           >
@@ -298,8 +297,7 @@
         {#if canStart && flow.activeVersion > 0}
           <button
             type="button"
-            class="button small"
-            class:first={isOld}
+            class={['button small', { first: isOld }]}
             onclick={anew.run}
             disabled={anew.running || isForeign}
           >

@@ -106,6 +106,11 @@
           : 'some',
   )
 
+  function setDay(day: number, isOn: boolean) {
+    const others = form.days.filter((one) => one !== day)
+    form.days = isOn ? [...others, day].toSorted() : others
+  }
+
   /** An instant as the browser's field for a local time writes it, and back. */
   const local = $derived.by(() => {
     const at = Date.parse(form.endAt)
@@ -209,8 +214,12 @@
             <legend>{form.repeat === 'weekly' ? 'On' : ''}<span class="spoken">Days</span></legend>
             <span class="days">
               {#each DAYS as [value, label] (value)}
-                <label class:chosen={form.days.includes(value)}>
-                  <input type="checkbox" {value} bind:group={form.days} />{label}
+                <label class={{ chosen: form.days.includes(value) }}>
+                  <input
+                    type="checkbox"
+                    {value}
+                    bind:checked={() => form.days.includes(value), (isOn) => setDay(value, isOn)}
+                  />{label}
                 </label>
               {/each}
             </span>
@@ -330,7 +339,7 @@
           <table>
             <tbody>
               {#each runs.slice(0, SHOWN) as run, index (run.at)}
-                {@const date = day.format(run.at)}
+                {const date = $derived(day.format(run.at))}
                 <tr>
                   <td>{index === 0 || date !== day.format(runs[index - 1].at) ? date.replace(',', '') : ''}</td>
                   <td class="mono"><b>{time.format(run.at)}</b></td>

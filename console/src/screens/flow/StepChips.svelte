@@ -76,7 +76,7 @@
       <li>
         <button
           type="button"
-          class:chosen={number === chosen}
+          class={{ chosen: number === chosen }}
           aria-pressed={number === chosen}
           onclick={() => onchoose(number)}
         >

@@ -134,7 +134,7 @@
     {#if step}<span class="quiet">step {step.number}</span>{/if}
   {/snippet}
 
-  <div class="step" class:wide>
+  <div class={['step', { wide }]}>
     <div class="facts">
       {#if steps.length > 1}<StepChips {steps} chosen={step?.number} {moment} onchoose={onstep} />{/if}
 
@@ -154,7 +154,7 @@
         {/if}
 
         {#if held.data?.pausedConnection}
-          {@const name = held.data.pausedConnection}
+          {const name = $derived(held.data.pausedConnection)}
           <div class="missing">
             <p>
               The connection <b>{name}</b> is paused. The step continues when the pause ends, and uses up no attempt.
@@ -164,7 +164,7 @@
             {/if}
           </div>
         {:else if held.data?.absentAgent}
-          {@const { name, since, lacksCode } = held.data.absentAgent}
+          {const { name, since, lacksCode } = $derived(held.data.absentAgent)}
           <div class="missing">
             <p>
               The step waits for the agent <b>{name}</b>, which
@@ -235,8 +235,10 @@
           <h3 class="attempts">Attempts</h3>
           <ol>
             {#each attempts as attempt (attempt.number)}
-              {@const end = Math.min(attempt.ended ?? now, now)}
-              {@const pause = attempt.pause && (attempt.pause.sleep ? `sleeps: ${attempt.pause.sleep}` : 'pauses')}
+              {const end = $derived(Math.min(attempt.ended ?? now, now))}
+              {const pause = $derived(
+                attempt.pause && (attempt.pause.sleep ? `sleeps: ${attempt.pause.sleep}` : 'pauses'),
+              )}
               <li>
                 <span class="mono">{attempt.number}</span>
                 <span class="track">
@@ -253,7 +255,7 @@
                   ></span>
                 </span>
                 <span class="number">{duration(end - attempt.started)}</span>
-                <code class="one-line" class:pause title={pause ?? attempt.error?.message}>
+                <code class={['one-line', { pause }]} title={pause ?? attempt.error?.message}>
                   {attempt.ended !== undefined && attempt.ended <= now ? (pause ?? attempt.error?.code ?? '') : ''}
                 </code>
               </li>
@@ -262,8 +264,8 @@
         {/if}
 
         {#if messages.data?.request}
-          {@const message = messages.data.request}
-          {@const name = `${node}-${step.number}`}
+          {const message = $derived(messages.data.request)}
+          {const name = $derived(`${node}-${step.number}`)}
           <OnDemand>{#snippet children({ Request })}<Request {message} {name} />{/snippet}</OnDemand>
         {/if}
       {/if}
@@ -274,7 +276,7 @@
       {:else if messages.error && !messages.data}
         <ErrorNote error={messages.error} />
       {:else if messages.data}
-        {@const { input, output } = messages.data}
+        {const { input, output } = $derived(messages.data)}
         <Messages title="Input" {source} messages={input} none="None" file="{node}-{step.number}-input.json" />
         <Messages
           title="Output"
@@ -292,7 +294,7 @@
 
   {#snippet footer()}
     {#if step}
-      <dl class:wide>
+      <dl class={{ wide }}>
         {#if step.worker}<dt>Worker</dt>
           <dd class="mono" title={step.worker}><span class="one-line">{step.worker}</span></dd>{/if}
         {#if waited !== undefined}<dt>Waited</dt>

@@ -200,7 +200,7 @@
   }
 </script>
 
-<div class="timeline" class:detailed={at} style:--label="{LABEL}px">
+<div class={['timeline', { detailed: at }]} style:--label="{LABEL}px">
   <!-- The axis takes the keys of a slider: the marker moves over it. -->
   <div
     class="axis"
@@ -242,9 +242,7 @@
       {#each lines as line (line.key)}
         <button
           type="button"
-          class="line"
-          class:selected={line.isSelected}
-          class:own={line.own}
+          class={['line', { selected: line.isSelected, own: line.own }]}
           data-line={line.key}
           tabindex={line.isSelected || (node === undefined && line.index === 0) ? 0 : -1}
           aria-current={line.isSelected ? 'true' : undefined}
@@ -274,8 +272,7 @@
             <path class="waiting" d={line.bars.paths.waiting} />
             {#each COLOURS as colour (colour)}
               {#if line.bars.paths[colour]}<path
-                  class={colour}
-                  class:pale={line.bars.chosen}
+                  class={[colour, { pale: line.bars.chosen }]}
                   d={line.bars.paths[colour]}
                 />{/if}
             {/each}

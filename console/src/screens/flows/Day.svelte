@@ -33,7 +33,7 @@
     <svg width={24 * STEP} height={HEIGHT + FAILED_HEIGHT + 1} aria-hidden="true">
       <rect class="line" y={HEIGHT} width={24 * STEP - 1} height="1" />
       {#each hours as hour, index (index)}
-        {@const above = height(hour.succeeded + hour.others, most, HEIGHT)}
+        {const above = $derived(height(hour.succeeded + hour.others, most, HEIGHT))}
         <rect class="good" x={index * STEP} y={HEIGHT - above} width={STEP - 1} height={above} />
         <rect
           class="bad"

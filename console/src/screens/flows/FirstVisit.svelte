@@ -33,8 +33,7 @@
               <p>{sample.shows}</p>
               <button
                 type="button"
-                class="button"
-                class:first={index === 0}
+                class={['button', { first: index === 0 }]}
                 disabled={creation.running}
                 onclick={() => open(sample.document)}
               >

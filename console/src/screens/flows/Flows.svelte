@@ -161,8 +161,8 @@
         <div class="table">
           <Table label="Flows" columns={COLUMNS} rows={shown} key={({ name }) => name} main>
             {#snippet row(flow: Flow)}
-              {@const look = STATUS.find(({ status }) => status === flow.status)}
-              {@const schedule = due.data?.get(flow.id)}
+              {const look = $derived(STATUS.find(({ status }) => status === flow.status))}
+              {const schedule = $derived(due.data?.get(flow.id))}
               <td>
                 <span class="dot {look?.name}" title={look?.label}><span class="spoken">{look?.label}</span></span>
               </td>
@@ -175,7 +175,7 @@
                 {/if}
               </td>
               <td class="mono">{versionOf(flow)}</td>
-              <td class:quiet={!schedule}>
+              <td class={{ quiet: !schedule }}>
                 {#if schedule}{scheduleWords(JSON.parse(schedule.schedule), ZONE)}
                 {:else if flow.activeVersion}on request{/if}
               </td>

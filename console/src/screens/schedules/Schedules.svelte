@@ -54,7 +54,7 @@
     </PageHead>
     <Data from={list}>
       {#snippet children({ schedules })}
-        {@const shown = soonestFirst(schedules).filter(({ pausedAt }) => !isPausedOnly || pausedAt)}
+        {const shown = $derived(soonestFirst(schedules).filter(({ pausedAt }) => !isPausedOnly || pausedAt))}
         {#if shown.length === 0}
           <Empty text={search || isPausedOnly ? 'No schedule matches.' : 'No active flow has a schedule.'}>
             {#if search || isPausedOnly}
@@ -107,7 +107,7 @@
     </Data>
   </div>
   {#if chosen}
-    {@const one = list.data?.schedules.find(({ flowId }) => flowId === chosen)}
+    {const one = $derived(list.data?.schedules.find(({ flowId }) => flowId === chosen))}
     {#key chosen}
       <ScheduleDetail
         flow={chosen}

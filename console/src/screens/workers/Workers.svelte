@@ -53,7 +53,7 @@
 
 <Data from={components}>
   {#snippet children({ functions, workers, missingPartitions })}
-    {@const missing = functions.filter(isMissing)}
+    {const missing = $derived(functions.filter(isMissing))}
     {#if missingPartitions.length > 0}
       <p class="note">
         {counted(missingPartitions.length, 'partition')} without a leader: what only they know is missing here.
@@ -103,7 +103,7 @@
               />
             </td>
             <td class="mono">{nameOf(each)}</td>
-            <td class:quiet={each.builtIn}>{each.builtIn ? 'Built in' : servedBy(each, workers)}</td>
+            <td class={{ quiet: each.builtIn }}>{each.builtIn ? 'Built in' : servedBy(each, workers)}</td>
             <td class="number">{each.builtIn ? '' : each.pending.toLocaleString('en-US')}</td>
           {/snippet}
         </Table>

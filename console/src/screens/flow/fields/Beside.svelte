@@ -90,7 +90,7 @@
       {:else if !session.can('executions.data', samples.draft.flow?.environment)}
         <p class="quiet">Your roles do not let you see messages.</p>
       {:else if way.toPlay && onplay}
-        {@const before = way.toPlay}
+        {const before = $derived(way.toPlay)}
         <p class="quiet">No data yet. Play an earlier node to see its fields here.</p>
         <button type="button" class="button" onclick={() => playBefore(before)}>Play {before.id}</button>
       {:else}

@@ -92,7 +92,7 @@
 {:else if kind === 'An expression'}
   <MappedField label="Expression" {value} onchange={(next) => set(next ?? '{%  %}')} isMain />
 {:else if kind === 'A text' || kind === 'An attachment'}
-  {@const label = key === 'body' ? 'Text' : 'Name of the attachment'}
+  {const label = $derived(key === 'body' ? 'Text' : 'Name of the attachment')}
   <Field {label}>
     {#snippet children(field)}
       <Template {...field} {label} value={String(value)} onchange={set} rows={key === 'body' ? 4 : undefined} isMain />

@@ -76,7 +76,7 @@
   <Field {label} {hint} {wrong}>
     {#snippet children(attributes)}
       {#if kind === 'choice'}
-        {@const options = field.options ?? {}}
+        {const options = $derived(field.options ?? {})}
         <select {...attributes} value={text} onchange={(event) => setText(event.currentTarget.value)}>
           {#if !Object.hasOwn(options, text)}<option value={text}>{text}</option>{/if}
           {#each Object.entries(options) as [value, words] (value)}<option {value}>{words}</option>{/each}
@@ -88,8 +88,7 @@
       {:else if kind === 'code' || kind === 'source'}
         <textarea
           {...attributes}
-          class="mono"
-          class:source={kind === 'source'}
+          class={['mono', { source: kind === 'source' }]}
           rows={kind === 'source' ? 14 : 5}
           spellcheck="false"
           value={text}

@@ -153,7 +153,7 @@
 </Field>
 {#if leftOut.length > 0}<p class="note" role="status">Left out: {leftOut.join(', ')}.</p>{/if}
 {#if needed}
-  {@const { preset, reason } = needed}
+  {const { preset, reason } = $derived(needed)}
   <p class="note">
     {reason}
     {#if choice?.canCreate()}
@@ -171,7 +171,7 @@
   wrong={stored === '' ? undefined : problem(connectionKey)}
 />
 {#each [['query', 'Query'], ['headers', 'Headers']] as [name, label] (name)}
-  {@const value = fields[name]}
+  {const value = $derived(fields[name])}
   {#if value === undefined || isObject(value)}
     <NameValues
       {label}

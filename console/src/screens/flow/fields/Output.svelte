@@ -21,7 +21,7 @@
 <!-- @component The result of a node that somebody has played alone. -->
 <section aria-label="Output" bind:this={section}>
   <h2>Output</h2>
-  <p role="status" class:wrong={step.data?.error}>
+  <p role="status" class={{ wrong: step.data?.error }}>
     {#if !step.data}Running …
     {:else if step.data.state === StepState.SUCCEEDED}Succeeded, with {counted(step.data.outputs, 'message')}.
     {:else if step.data.error}{step.data.error.message}

@@ -13,7 +13,7 @@
 
 <!-- @component The result of a value with `{% … %}`, for the message beside the panel. -->
 {#if result.data}
-  <div class:wrong={!json}>
+  <div class={{ wrong: !json }}>
     <span class="quiet">Result</span>
     <output aria-live="off">
       {#if json}<JsonValue {json} />{:else}{result.data.error || 'Nothing: this message has no such field.'}{/if}

@@ -56,7 +56,7 @@
 <fieldset {@attach accepts}>
   <legend>{label}</legend>
   {#each rows as { field, test, value }, index (index)}
-    {@const number = rows.length > 1 ? ` ${index + 1}` : ''}
+    {const number = $derived(rows.length > 1 ? ` ${index + 1}` : '')}
     {#if index > 0}
       <select
         class="join"

@@ -86,7 +86,7 @@
   </div>
 {/if}
 {#if isForm && items && filter.form}
-  {@const { list, rules } = filter.form}
+  {const { list, rules } = $derived(filter.form)}
   <Field label="List">
     {#snippet children(field)}
       <input
@@ -107,7 +107,7 @@
     inner={(place) => inList(place)?.inner ?? place}
     isMain
   />
-  <p role="status" class:wrong={counts.data?.error}>{words}</p>
+  <p role="status" class={{ wrong: counts.data?.error }}>{words}</p>
 {:else if isForm}
   <NameValues
     label="Fields of the new message"

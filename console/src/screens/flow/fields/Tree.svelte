@@ -28,11 +28,11 @@
 </script>
 
 <!-- @component The values of a message. A click or a drag puts one into a field. -->
-<ul class:inner={place.length > 0}>
+<ul class={{ inner: place.length > 0 }}>
   {#each entries as [name, value], index (index)}
-    {@const picked = { place: [...place, name], json: value }}
-    {@const path = pathOf(picked.place)}
-    {@const isOpen = opened[index] ?? (place.length < 3 && index < (json.kind === 'list' ? 1 : 12))}
+    {const picked = $derived({ place: [...place, name], json: value })}
+    {const path = $derived(pathOf(picked.place))}
+    {const isOpen = $derived(opened[index] ?? (place.length < 3 && index < (json.kind === 'list' ? 1 : 12)))}
     <li>
       <div>
         {#if sizeOf(value) > 0}
