@@ -6,7 +6,6 @@ import * as fs from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import type { Execution } from 'tidemill'
 import { Server } from 'tidemill/testing'
 
@@ -15,7 +14,7 @@ const PATIENCE_MS = 60_000
 const FUNCTIONS = ['echo', 'split', 'fatal', 'flaky', 'count', 'later', 'hold', 'steps', 'sleep', 'retry', 'retries']
 
 // This file runs in sdk/typescript/build/scenarios.
-const here = dirname(fileURLToPath(import.meta.url))
+const here = import.meta.dirname
 const sdk = join(here, '../../..')
 
 /** The command of each language. Its last part must exist. */

@@ -7,7 +7,7 @@
 #   check.sh test [package|scenarios]
 #                     run the package's tests and ../scenarios, with servers that run $TIDEMILL_BIN
 #
-# Needs no Node.js: .ci/node.sh fetches one. TEST_NODE can name another program `node` for the tests, such as version 20.
+# Needs no Node.js: .ci/node.sh fetches one.
 set -euo pipefail
 [ -z "${TIDEMILL_BIN:-}" ] || TIDEMILL_BIN=$(realpath "$TIDEMILL_BIN")
 cd "$(dirname "$0")"
@@ -41,7 +41,7 @@ run_tests() {
   [ "${1:-}" = scenarios ] || files+=(build/typescript/test/*.test.js build/typescript/readme/*.test.js)
   [ "${1:-}" = package ] || files+=(build/scenarios/driver.js)
   log=$(mktemp)
-  "${TEST_NODE:-node}" --test --test-reporter spec --test-concurrency 2 "${files[@]}" 2>&1 | tee "$log" || status=1
+  node --test --test-reporter spec --test-concurrency 2 "${files[@]}" 2>&1 | tee "$log" || status=1
   passed=$(awk '$2 == "pass" && NF == 3 { sum += $3 } END { print sum + 0 }' "$log")
   failed=$(awk '($2 == "fail" || $2 == "cancelled") && NF == 3 { sum += $3 } END { print sum + 0 }' "$log")
   rm -f "$log"

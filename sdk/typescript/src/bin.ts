@@ -4,7 +4,6 @@
 import { spawn } from 'node:child_process'
 import { readFileSync, realpathSync } from 'node:fs'
 import { constants } from 'node:os'
-import { fileURLToPath } from 'node:url'
 import { program } from './program.js'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const
@@ -28,7 +27,7 @@ function isInForeground(): boolean {
 
 try {
   const path = program()
-  if (!path.includes('/') || realpathSync(path) === fileURLToPath(import.meta.url)) {
+  if (!path.includes('/') || realpathSync(path) === import.meta.filename) {
     throw new Error('TIDEMILL_BIN must be the path of the program itself, and not the command of the npm package')
   }
   // The handlers come first, so that no signal ends this process and leaves the program behind.
