@@ -4,7 +4,7 @@
 #
 # TIDEMILL_CACHE (default ~/.cache/tidemill) contains the installed one.
 set -euo pipefail
-version=5.2.1
+version=5.2.7
 folder=${TIDEMILL_CACHE:-$HOME/.cache/tidemill}/moto-$version
 say() { echo "s3.sh: $*" >&2; }
 

@@ -4,7 +4,7 @@
 #
 # TIDEMILL_PYTHON_UV names another one. TIDEMILL_CACHE (default ~/.cache/tidemill) contains the installed one.
 set -euo pipefail
-version=0.13.15
+version=0.14.1
 folder=${TIDEMILL_CACHE:-$HOME/.cache/tidemill}/uv-$version
 say() { echo "uv.sh: $*" >&2; }
 
