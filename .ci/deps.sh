@@ -28,7 +28,7 @@ has_libclang() {
 }
 
 if ! has cargo; then
-  say "Rust is missing. Install it from https://rustup.rs (1.90 or later) and run this again." >&2
+  say "Rust is missing. Install it from https://rustup.rs (1.100 or later) and run this again." >&2
   exit 1
 fi
 

@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # A small image with the tidemill binary. Build it in the clone's root: docker build -f cluster/Dockerfile -t tidemill .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
   && apt-get install -y --no-install-recommends clang libclang-dev python3-pip \
   && rm -rf /var/lib/apt/lists/*

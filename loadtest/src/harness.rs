@@ -435,7 +435,7 @@ impl Stage {
         let mut ticks = interval_at(begun + SAMPLE_INTERVAL, SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last = begun;
-        for tick in 1.. {
+        for tick in 1..u32::MAX {
             ticks.tick().await;
             let sample = meter.sample(begun.elapsed(), last.elapsed());
             last = Instant::now();

@@ -105,8 +105,8 @@ async fn backup_with_other_keys_is_restored_only_after_a_decision() -> Result<()
     let text = std::fs::read_to_string(&manifest)?;
     let mut backup: Value = serde_json::from_str(text.lines().next().context("a line")?)?;
     backup["level"] = json!(19);
-    let sum = Sha256::digest(backup.to_string());
-    std::fs::write(manifest, format!("{backup}\nsha256 {sum:x}\n"))?;
+    let sum = data_encoding::HEXLOWER.encode(&Sha256::digest(backup.to_string()));
+    std::fs::write(manifest, format!("{backup}\nsha256 {sum}\n"))?;
     check_that_a_decision_is_needed(&place).await
 }
 

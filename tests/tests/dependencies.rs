@@ -149,10 +149,8 @@ fn no_crate_is_doubled_only_for_us() {
             None => ours.extend(doubled),
         }
     }
-    // The version that openraft brings has old rules for time zones.
-    ours.retain(|name| !name.starts_with("chrono-tz "));
-    // The version of the connectors' libraries would add a second `sha2` to builds without them.
-    ours.retain(|name| !name.starts_with("hmac "));
+    // We use the latest release of each library, and calamine and object_store have not followed yet.
+    ours.retain(|name| !name.starts_with("quick-xml "));
     let added: Vec<_> = ours.difference(&theirs).collect();
     assert!(
         added.is_empty(),

@@ -424,7 +424,7 @@ fn triggers_are_rejected_over_their_limits() {
 /// request only if the right one is within this limit.
 #[test]
 fn webhook_signature_is_ignored_after_too_many_others() {
-    use hmac::{Hmac, Mac as _};
+    use hmac::{Hmac, KeyInit as _, Mac as _};
     use tidemill_flow::webhook::{Headers, Method, Request, Secret, verify};
     use tidemill_types::{
         Timestamp,

@@ -15,7 +15,7 @@ const SHOWN_MAX: usize = 20;
 
 /// Counts the tokens that expire soon, each hour. The leader of the catalog names them in its log, once a day.
 pub(super) async fn warn(node: &Node) {
-    for hour in 0_u64.. {
+    for hour in 0..u64::MAX {
         sleep(Duration::from_secs(60 * 60)).await;
         let mut tokens = node
             .access

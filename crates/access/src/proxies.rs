@@ -68,7 +68,7 @@ mod tests {
         let networks = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().expect("a network"));
         let headers = lines.iter().map(|line| {
             let name = FORWARDED_FOR.parse().expect("a name");
-            (name, line.parse().expect("a value"))
+            (name, line.as_bytes().try_into().expect("a value"))
         });
         let mut all = HeaderMap::new();
         for (name, value) in headers {

@@ -15,6 +15,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use digest_io::IoWrapper;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tidemill_proto::v1::{
@@ -350,9 +351,9 @@ async fn own_hash() -> Option<String> {
 
 async fn hash_of(file: PathBuf) -> Option<String> {
     let hash = || {
-        let mut digest = Sha256::new();
+        let mut digest = IoWrapper(Sha256::new());
         io::copy(&mut std::fs::File::open(file)?, &mut digest)?;
-        io::Result::Ok(HEXLOWER.encode(&digest.finalize()))
+        io::Result::Ok(HEXLOWER.encode(&digest.0.finalize()))
     };
     tokio::task::spawn_blocking(hash).await.ok()?.ok()
 }

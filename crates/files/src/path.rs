@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 use tidemill_connector::Fault;
 use tidemill_types::limits::FILE_PATH_BYTES_MAX;
@@ -93,7 +94,7 @@ impl Deref for FilePath {
 
 /// Returns the beginning of the temporary names of all attempts of a step.
 pub fn temporary_prefix(key: &str) -> String {
-    format!("{TEMPORARY}{:.16x}-", Sha256::digest(key))
+    format!("{TEMPORARY}{}-", HEXLOWER.encode(&Sha256::digest(key)[..8]))
 }
 
 /// Joins two paths, of which each may be empty.

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use russh_sftp::{
     client::{RawSftpSession, error::Error},
     extensions::{FSYNC, HardlinkExtension},
-    protocol::{FileAttributes, OpenFlags, Packet, StatusCode},
+    protocol::{FileAttributes, OpenFlags, Packet, SftpHandle, StatusCode},
 };
 use tidemill_connector::{Endpoint, Fault, Verdict};
 use tidemill_types::{Timestamp, limits::FILE_PART_BYTES_MAX};
@@ -205,7 +205,7 @@ impl Sftp {
     async fn close<T>(
         &self,
         path: &str,
-        handle: &str,
+        handle: &SftpHandle,
         result: Result<T, Fault>,
     ) -> Result<T, Fault> {
         let closed = self.session.ask(|raw| raw.close(handle)).await;
@@ -215,7 +215,7 @@ impl Sftp {
     async fn read_block(
         &self,
         path: &str,
-        handle: &str,
+        handle: &SftpHandle,
         offset: u64,
         length: usize,
     ) -> Result<Vec<u8>, Fault> {

@@ -4,7 +4,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use http::{
-    HeaderMap, HeaderValue, Method, Response, Uri, Version,
+    HeaderMap, HeaderValue, Method, Response, Uri,
     header::{ACCEPT_ENCODING, CONTENT_LENGTH},
 };
 use http_body_util::BodyExt as _;
@@ -375,14 +375,18 @@ struct Sending<'a> {
 
 /// Returns the next part of a body, or `None` at its end.
 pub(crate) async fn chunk(response: &mut Response<Incoming>) -> Result<Option<Bytes>, BoxError> {
-    let frame = response.body_mut().frame().await.transpose()?;
-    // hyper takes a reset with NO_ERROR for the end. RFC 9113, section 8.1, allows it only after a complete answer.
-    let is_whole = |body: &Incoming| body.is_end_stream() || body.size_hint().exact() == Some(0);
-    if frame.is_none() && response.version() == Version::HTTP_2 && !is_whole(response.body()) {
-        return Err("the server has reset the stream before the end of its answer".into());
-    }
+    let frame = match response.body_mut().frame().await.transpose() {
+        // RFC 9113, section 8.1, allows a reset with NO_ERROR after a complete answer.
+        Err(error) if is_stopped(&error) && response.body().size_hint().exact() == Some(0) => None,
+        frame => frame?,
+    };
     // Trailers have no data.
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+fn is_stopped(error: &hyper::Error) -> bool {
+    let reason = crate::failure::find::<h2::Error>(error).and_then(h2::Error::reason);
+    reason == Some(h2::Reason::NO_ERROR)
 }
 
 /// Returns the headers that fit the limit, and whether some did not.

@@ -185,7 +185,7 @@ struct Proxy {
 impl Proxy {
     fn new(url: &Url, tls: &ClientConfig, user_agent: &HeaderValue) -> Option<Self> {
         // The matcher takes the login out of the URL. It chooses the same proxy for any address.
-        let matcher = Matcher::builder().all(url.as_str()).build();
+        let matcher = Matcher::builder().all(url.as_str()).build_strict().ok()?;
         let found = matcher.intercept(&Uri::from_static("http://any.example"))?;
         let mut headers = HeaderMap::from_iter([(USER_AGENT, user_agent.clone())]);
         headers.extend(

@@ -1,6 +1,7 @@
 //! Reads and checks the fields of `send`. A draft can be encoded without further checks.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use lettre::message::header::ContentType;
 use serde::Deserialize;
 use serde_json::Value;
@@ -73,7 +74,7 @@ impl Draft {
         let fields: Fields = call.fields()?;
         let from = sender(fields.from, &call.endpoint()?.from)?;
         // A hash, because keys may contain any character, and strangers need not see the ids of executions.
-        let hash = format!("{:x}", Sha256::digest(&call.key));
+        let hash = HEXLOWER.encode(&Sha256::digest(&call.key));
         let draft = Self {
             message_id: format!("<{}@{}>", &hash[..32], from.address.domain()),
             date: call.now,

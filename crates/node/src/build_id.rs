@@ -6,6 +6,7 @@ use std::{
     sync::{LazyLock, OnceLock},
 };
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 /// Size of the part of the program file that is hashed. Linkers write a unique id near the beginning of the file.
@@ -45,5 +46,5 @@ fn read() -> io::Result<String> {
         .chain_update(length.to_be_bytes())
         .chain_update(head)
         .finalize();
-    Ok(format!("{digest:x}"))
+    Ok(HEXLOWER.encode(&digest))
 }

@@ -326,6 +326,11 @@ impl Group {
         &self.inner.raft
     }
 
+    /// Returns whom this replica has voted for, or follows.
+    pub(crate) fn vote(&self) -> crate::raft::Vote {
+        self.raft().server_metrics().borrow_watched().vote
+    }
+
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.inner.shared
     }

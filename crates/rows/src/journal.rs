@@ -4,11 +4,11 @@
 //! of `tidemill.v1.JournalRecord`, so the public protobuf definition can read it.
 
 use bytes::Bytes;
-use data_encoding::HEXLOWER;
-use rand_chacha::{
+use chacha20::{
     ChaCha20Rng,
-    rand_core::{RngCore as _, SeedableRng as _},
+    rand_core::{Rng as _, SeedableRng as _},
 };
+use data_encoding::HEXLOWER;
 use tidemill_types::{ExecutionId, FlowId, PartitionId, TenantId, Timestamp};
 
 use crate::{
@@ -531,6 +531,16 @@ mod tests {
         for (index, salt) in salts.iter().enumerate() {
             assert!(!salts[..index].contains(salt), "{index}");
         }
+    }
+
+    /// Nodes with different releases must derive the same salts. The values are from another implementation of `ChaCha20`.
+    #[test]
+    fn salts_do_not_change_with_the_library() {
+        let (seed, partition) = (SaltSeed([1; 32]), PartitionId(2));
+        let hex = |mut salts: Salts| HEXLOWER.encode(&salts.of(1001).0[..8]);
+        let secrets = Salts::for_executions(seed, partition);
+        assert_eq!(hex(Salts::new(seed, partition)), "a2f3d2b9b433364e");
+        assert_eq!(hex(secrets), "56ca30421ee00d3d");
     }
 
     #[test]

@@ -263,6 +263,7 @@ impl Client {
         });
     }
 
+    #[expect(clippy::result_large_err, reason = "it is called rarely")]
     async fn refresh_members(&self, node: &Node) -> Result<(), (Reached, ClientError)> {
         let options = &self.shared.options;
         let patience = options.attempt_timeout.min(options.call_timeout);

@@ -8,7 +8,7 @@ use std::{io, time::Duration};
 #[allow(deprecated)] // openraft's macros use this path too
 use openraft::impls::TokioRuntime;
 use openraft::{OptionalSend, async_runtime::AsyncRuntime};
-use rand_of_openraft::{SeedableRng, rngs::SmallRng};
+use rand::{SeedableRng, rngs::SmallRng};
 
 use self::watch::SimulatedWatch;
 use crate::{options::Planted, run};

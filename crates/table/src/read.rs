@@ -18,6 +18,7 @@ mod unpack;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -72,7 +73,7 @@ struct Overlap {
 impl Overlap {
     fn new(window: &[u8], length_max: usize) -> Self {
         let length = window.len().min(length_max);
-        let digest = format!("{:.16x}", Sha256::digest(&window[..length]));
+        let digest = HEXLOWER.encode(&Sha256::digest(&window[..length])[..8]);
         Self { length, digest }
     }
 }

@@ -125,7 +125,7 @@ impl<const N: usize> Text<N> {
         text[0] = ALPHABET[top >> 5];
         text[1] = ALPHABET[top & 31];
         let mut halves = [(value >> HALF_BITS) as u64, value as u64].into_iter();
-        for half in text[2..].chunks_exact_mut(HALF_LEN) {
+        for half in text[2..].as_chunks_mut::<HALF_LEN>().0 {
             let mut rest = halves.next().unwrap_or_default();
             for c in half.iter_mut().rev() {
                 *c = ALPHABET[(rest & 31) as usize];
@@ -246,7 +246,9 @@ macro_rules! id {
 
 id!(
     /// Id of a flow. Its partition is the flow's *home*, which runs the trigger and the executions.
-    FlowId, "flow", "flw_"
+    FlowId,
+    "flow",
+    "flw_"
 );
 impl FlowId {
     /// Returns an id for a new flow, with one of this number of partitions as its home. Random homes distribute the flows
@@ -259,7 +261,9 @@ impl FlowId {
 }
 id!(
     /// Id of an execution.
-    ExecutionId, "execution", "exe_"
+    ExecutionId,
+    "execution",
+    "exe_"
 );
 
 /// Number of bytes in the short form of an id.

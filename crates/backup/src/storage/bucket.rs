@@ -325,9 +325,12 @@ mod tests {
 
     #[tokio::test]
     async fn download_of_an_empty_file_is_not_resumed() {
-        let cut = "content-length: 0\r\ntransfer-encoding: chunked\r\n\r\n";
-        let parts = read(&[("200 OK", cut)]).await;
+        let parts = read(&[("200 OK", "content-length: 0\r\n\r\n")]).await;
         assert!(parts.expect("empty").iter().all(Bytes::is_empty));
+        // hyper drops the length of an answer in chunks, so the library never begins this download.
+        let cut = "content-length: 0\r\ntransfer-encoding: chunked\r\n\r\n";
+        let error = read(&[("200 OK", cut)]).await.expect_err("no length");
+        assert!(error.to_string().contains("Content-Length"), "{error}");
     }
 
     #[tokio::test]

@@ -116,8 +116,8 @@ impl Resource for Connection {
         for (name, value) in &self.headers {
             let pointer = format!("/connection/headers/{name}");
             check_header(&pointer, name, problems);
-            if HeaderValue::from_str(value).is_err() {
-                let message = "must have only visible ASCII characters and spaces";
+            if HeaderValue::from_bytes(value.as_bytes()).is_err() {
+                let message = "must have only visible characters and spaces";
                 problems.error(pointer, code::INVALID_VALUE, message);
             }
         }

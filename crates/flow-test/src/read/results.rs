@@ -199,7 +199,8 @@ fn api_result(reader: &mut Reader, object: &Object<'_>) -> ApiResult {
     }
     let mut headers = HeaderMap::new();
     for (name, value) in named_texts(reader, object, "headers") {
-        match (name.parse::<HeaderName>(), value.parse::<HeaderValue>()) {
+        let value = HeaderValue::from_bytes(value.as_bytes());
+        match (name.parse::<HeaderName>(), value) {
             (Ok(name), Ok(value)) => drop(headers.insert(name, value)),
             _ => {
                 let message = "HTTP does not allow this name or this value for a header";

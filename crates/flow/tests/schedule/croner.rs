@@ -7,7 +7,6 @@
 
 use chrono::{DateTime, NaiveDate, TimeZone};
 use chrono_tz::{TZ_VARIANTS, Tz};
-use croner::errors::CronError;
 use croner::parser::{CronParser, Seconds};
 use croner::{Cron, JobType};
 use tidemill_flow::schedule::{OccurrenceNote, Schedule};
@@ -171,13 +170,21 @@ fn start(random: &mut Random, zone: Tz) -> i64 {
         })
 }
 
-/// Returns an expression that has the same meaning in croner, and whether it differs from `text`.
+/// Returns an expression that has the same meaning in croner, and whether a day field has become `*`.
 ///
 /// In Tidemill, a day field that leaves out no day restricts nothing. In croner, every day field except `*` is a
-/// restriction.
+/// restriction. Weekdays such as `5/2` end at 7 in Tidemill, and at 6 in croner.
 fn for_croner(text: &str) -> (String, bool) {
     let mut fields: Vec<&str> = text.split(' ').collect();
     let last = fields.len() - 1;
+    let weekdays = fields[last]
+        .split(',')
+        .map(|item| match item.split_once('/') {
+            Some((from, step)) if from.parse::<u8>().is_ok() => format!("{from}-7/{step}"),
+            _ => item.to_owned(),
+        });
+    let weekdays = weekdays.collect::<Vec<_>>().join(",");
+    fields[last] = &weekdays;
     let mut differs = false;
     for (index, low, high) in [(last - 2, 1, 31), (last, 0, 6)] {
         let alone = parse_croner(&match high {
@@ -213,15 +220,8 @@ struct Classes {
     equal: usize,
     /// The results are equal after [`for_croner`] has changed the expression.
     full_day_field: usize,
-    /// A time is in a gap of more than two hours. Tidemill fires after the gap; croner gives up.
-    long_gap: usize,
     /// A gap ends on a day that the expression does not name. Tidemill fires after the gap; croner does not.
     gap_into_another_day: usize,
-}
-
-/// Returns by how many seconds clocks go forward at an instant.
-fn jump(zone: Tz, at: i64) -> i64 {
-    offset(zone, at) - offset(zone, at - 1)
 }
 
 fn offset(zone: Tz, at: i64) -> i64 {
@@ -277,10 +277,6 @@ fn schedules_agree_with_croner() {
             let theirs = cron.find_next_occurrence(&local, false);
             match theirs.map(|theirs| theirs.timestamp()) {
                 Ok(theirs) if theirs == at => {}
-                Err(CronError::TimeSearchLimitExceeded) if jump(zone, at) > 2 * 3600 => {
-                    class = &mut classes.long_gap;
-                    break;
-                }
                 Ok(theirs)
                     if theirs > at
                         && ours.note == Some(OccurrenceNote::ShiftedByGap)
@@ -315,10 +311,7 @@ fn schedules_agree_with_croner() {
         "{shifted} shifted, {folded} second"
     );
     // Check that the differences are rare.
-    assert!(
-        classes.long_gap + classes.gap_into_another_day < 50,
-        "{classes:?}"
-    );
+    assert!(classes.gap_into_another_day < 50, "{classes:?}");
 }
 
 fn local_date(zone: Tz, at: i64) -> NaiveDate {
@@ -326,7 +319,7 @@ fn local_date(zone: Tz, at: i64) -> NaiveDate {
     zone.from_utc_datetime(&utc.naive_utc()).date_naive()
 }
 
-/// Shows one example of each class that random cases rarely reach.
+/// Shows examples that random cases rarely reach.
 #[test]
 fn differences_from_croner_are_as_documented() {
     let ask = |text: &str, zone: Tz, after: &str| {
@@ -342,10 +335,7 @@ fn differences_from_croner_are_as_documented() {
     // 1993-08-21 did not exist in Kwajalein: the gap lasted a whole day.
     let (ours, theirs) = ask("30 9 * * *", Tz::Pacific__Kwajalein, "1993-08-21T11:00:00Z");
     assert_eq!(ours, ms("1993-08-21T12:00:00Z"));
-    assert!(
-        matches!(theirs, Err(CronError::TimeSearchLimitExceeded)),
-        "{theirs:?}"
-    );
+    assert_eq!(theirs.expect("a next firing"), ours);
     // 2026-03-28 23:00 to midnight does not exist in Nuuk. After this gap it is Sunday.
     let (ours, theirs) = ask("30 23 * * SAT", Tz::America__Nuuk, "2026-03-28T12:00:00Z");
     assert_eq!(ours, ms("2026-03-29T01:00:00Z"));

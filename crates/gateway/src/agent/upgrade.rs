@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use digest_io::IoWrapper;
 use sha2::{Digest as _, Sha256};
 use tidemill_access::agents::stored;
 use tidemill_core::Rejection;
@@ -153,9 +154,9 @@ impl Programs {
         let hash = match known.filter(|(known, _)| *known == version) {
             Some((_, hash)) => hash,
             None => {
-                let mut digest = Sha256::new();
+                let mut digest = IoWrapper(Sha256::new());
                 io::copy(&mut file, &mut digest)?;
-                let hash = Bytes::from(digest.finalize().to_vec());
+                let hash = Bytes::from(digest.0.finalize().to_vec());
                 lock().insert(path, (version, hash.clone()));
                 hash
             }

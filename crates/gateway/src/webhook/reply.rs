@@ -148,8 +148,9 @@ fn of_reply(reply: Message, execution_id: &str) -> Response {
         if !is_answer_header(&name) {
             continue;
         }
-        // The core has already checked name and value.
-        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>()) {
+        // The core has already checked name and value. As a text, the value could have only ASCII.
+        let value = HeaderValue::from_bytes(value.as_bytes());
+        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value) {
             headers.insert(name, value);
         }
     }
@@ -222,6 +223,12 @@ mod tests {
                 .collect(),
             ..Message::default()
         }
+    }
+
+    #[test]
+    fn header_keeps_letters_beyond_ascii() {
+        let response = of_reply(reply("1", "", &[("x-name", "Müller")]), "exe");
+        assert_eq!(response.headers()["x-name"], "Müller");
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::{HeaderMap, Method, header::AUTHORIZATION};
 use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};

@@ -46,9 +46,8 @@ impl Gauge {
 
     /// Adds a number, which may be negative.
     pub fn add(&self, value: f64) {
-        // Cannot fail: the closure always returns a value.
-        let _ = self.0.fetch_update(Relaxed, Relaxed, |bits| {
-            Some((f64::from_bits(bits) + value).to_bits())
+        self.0.update(Relaxed, Relaxed, |bits| {
+            (f64::from_bits(bits) + value).to_bits()
         });
     }
 
@@ -107,9 +106,8 @@ impl Histogram {
     pub fn observe_many(&self, value: f64, times: u64) {
         let bucket = self.bounds.partition_point(|bound| *bound < value);
         self.buckets[bucket].fetch_add(times, Relaxed);
-        // Cannot fail: the closure always returns a value.
-        let _ = self.sum.fetch_update(Relaxed, Relaxed, |bits| {
-            Some((f64::from_bits(bits) + value * times as f64).to_bits())
+        self.sum.update(Relaxed, Relaxed, |bits| {
+            (f64::from_bits(bits) + value * times as f64).to_bits()
         });
     }
 

@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use digest_io::IoWrapper;
 use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
@@ -86,7 +87,9 @@ fn hash(environment: &Path, name: &Path, file: &Metadata) -> io::Result<[u8; HAS
         hash.update(fs::read_link(path)?.as_os_str().as_bytes());
     } else if file.is_file() {
         let mut content = own_file::open(&path, OFlags::RDONLY)?.take(file.len());
-        io::copy(&mut content, &mut hash)?;
+        let mut writer = IoWrapper(hash);
+        io::copy(&mut content, &mut writer)?;
+        hash = writer.0;
     }
     Ok(hash.finalize().into())
 }

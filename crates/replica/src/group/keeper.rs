@@ -1,8 +1,8 @@
 //! Watches one partition: reports its leader, starts snapshots, records how far the members are, and detects that
 //! openraft has stopped.
 //!
-//! While the partition has a leader, the keeper also replaces openraft's timer. That one fires five times for each
-//! heartbeat, and at other moments in each partition, which is most of the cost of an idle node.
+//! The keeper also replaces openraft's timer for heartbeats. That one fires at other moments in each partition, so the
+//! heartbeats of a node could not share a message.
 
 use std::{
     collections::BTreeMap,
@@ -43,9 +43,6 @@ pub(super) struct Keeper {
     pub log: Log,
     pub space: Arc<SpaceWatch>,
     pub leadership: watch::Sender<Leadership>,
-    /// A follower needs no timer while it has heard its leader within this time. Together with one heartbeat, this must be
-    /// less than the shortest election timeout, so that no election begins later.
-    pub heard_within: Duration,
     /// If this node is the leader, it reports that only while a majority has answered within this time. It reports
     /// another leader only while that leader has sent a message within twice this time.
     pub lease: Duration,
@@ -68,7 +65,7 @@ impl Keeper {
             tokio::select! {
                 biased;
                 _ = beat.tick() => {
-                    let leads = self.leadership.borrow().is_self;
+                    let leads = server.borrow_watched().state == ServerState::Leader;
                     if leads && self.raft.trigger().heartbeat().await.is_err() {
                         break;
                     }
@@ -92,7 +89,6 @@ impl Keeper {
             }
             self.follow_members();
             let now = self.leadership();
-            self.raft.runtime_config().tick(self.needs_timer(now));
             if now.leader.is_some() {
                 self.shared.forget_outdated();
                 led_at = Instant::now();
@@ -123,17 +119,6 @@ impl Keeper {
             self.shared.set_fault(fatal.to_string());
         }
         self.leadership.send_replace(Leadership::default());
-    }
-
-    /// Returns whether openraft must look at the time itself: for an election, or for the heartbeats of a leader that
-    /// no majority answers.
-    fn needs_timer(&self, now: Leadership) -> bool {
-        let follows = || {
-            let heard = self.shared.heard();
-            now.leader.is_some()
-                && heard.is_some_and(|heard| heard.at.elapsed() < self.heard_within)
-        };
-        !now.is_self && !follows()
     }
 
     /// Records how much of the log each member has, if this node is the leader. On all nodes, stores what the members

@@ -54,11 +54,13 @@ fn engine_config(config: &ReplicaConfig) -> Config {
         api_channel_size: Some(ENGINE_MESSAGES_MAX),
         notification_channel_size: Some(ENGINE_MESSAGES_MAX),
         state_machine_channel_size: Some(STATE_MACHINE_COMMANDS_MAX),
+        // The keeper starts the heartbeats.
+        enable_tick: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(platform::leader_restore()),
         // Pauses between two attempts to reach a member. They are short, because a member that returns gets no entries
         // before the next attempt. Heartbeats do not depend on them.
-        backoff: "20ms 50ms 100ms 200ms ..300ms".to_owned(),
+        backoff: Some("20ms 50ms 100ms 200ms ..300ms".to_owned()),
         ..Config::default()
     }
 }
@@ -147,7 +149,6 @@ impl Group {
                 log: log.clone(),
                 space: Arc::clone(&space),
                 leadership: leadership_sender,
-                heard_within: config.election_min / 2,
                 lease: config.election_max,
                 settles_at: Instant::now() + config.election_max,
             }

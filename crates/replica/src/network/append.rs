@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt, stream};
 use openraft::{
     base::BoxStream,
     errors::RPCError,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tidemill_proto::peer::v1 as peer;
 use tidemill_types::PartitionId;
@@ -24,9 +24,10 @@ use super::{
 };
 use crate::{limits::APPEND_TIMEOUT, raft::Types, shared::Shared};
 
-type Answers = BoxStream<'static, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Answers = BoxStream<'static, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// Opens the stream. It ends when `input` ends, or after the first answer that is not `matching`.
+#[expect(clippy::result_large_err, reason = "openraft defines the errors")]
 pub(super) async fn open<S>(
     link: &Arc<Link>,
     (group, generation): (PartitionId, u32),

@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{RPCOption, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tidemill_proto::peer::v1::StatusRequest;
@@ -61,7 +61,7 @@ pub(crate) struct Client {
     pub(super) dir: Arc<Path>,
 }
 
-type Answer = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// Converts errors to those of openraft.
 #[derive(Clone)]
@@ -100,6 +100,7 @@ fn malformed(error: CodecError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }
 
+#[expect(clippy::result_large_err, reason = "openraft defines the errors")]
 impl Client {
     /// openraft keeps a client as long as its node leads, also if the other node gets another address.
     fn follow_move(&mut self) {
@@ -174,7 +175,7 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Answer {
         self.follow_move();
         // openraft appends with `stream_append`. It uses this method only for transports without streams.
         let failure = self.failure(RPCTypes::AppendEntries);
@@ -188,7 +189,7 @@ impl RaftNetworkV2<Types> for Client {
         )
         .await?;
         match answers.next().await {
-            Some(answer) => answer.map(Into::into),
+            Some(answer) => answer,
             None => Err(failure.of(&Status::unavailable("the stream ended"))),
         }
     }

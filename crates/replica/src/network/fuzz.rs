@@ -19,8 +19,9 @@ pub fn peer_message(kind: u8, bytes: &[u8]) -> bool {
         0 => append(bytes),
         1 => appended(bytes),
         2 => vote_response(bytes),
-        3 => peer::VoteRequest::decode(bytes)
-            .is_ok_and(|request| wire::vote_request_from_wire(&request).is_ok()),
+        3 => peer::VoteRequest::decode(bytes).is_ok_and(|request| {
+            wire::vote_request_from_wire(&request, crate::raft::Vote::new_committed(1, 1)).is_ok()
+        }),
         4 => peer::Node::decode(bytes).is_ok_and(|node| codec::node_from_wire(node).is_ok()),
         _ => false,
     }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use tidemill_proto::peer::v1 as peer;
 use tidemill_types::PartitionId;
 use tokio::{
@@ -28,7 +28,7 @@ pub(crate) struct Due {
     pub group: PartitionId,
     pub generation: u32,
     pub request: peer::AppendRequest,
-    pub answer: oneshot::Sender<Result<StreamAppendResult<Types>, Status>>,
+    pub answer: oneshot::Sender<Result<AppendResult<Types>, Status>>,
 }
 
 /// Sends the heartbeats of all partitions to one node.

@@ -7,7 +7,7 @@ use openraft::{
     alias::VoteOf,
     async_runtime::WatchReceiver,
     errors::{Fatal, RaftError},
-    raft::{AppendEntriesRequest, StreamAppendError},
+    raft::{AppendEntriesRequest, AppendError},
 };
 use tidemill_proto::peer::v1::{self as peer, peer_service_server::PeerService};
 use tidemill_types::{NodeId, PartitionId};
@@ -110,19 +110,16 @@ impl PeerServer {
         if !request.entries.is_empty() {
             return Err(wrong("a heartbeat carries no entries"));
         }
-        let prev = request.prev_log_id;
         let vote = request.vote;
         if !returning::agrees(&self.directory, &group, &vote, &report).await {
             return Err(of_other_history());
         }
-        let response = group
+        let result = group
             .raft()
             .append_entries(request)
             .await
             .map_err(|error| raft_error(&error))?;
-        let result = wire::heartbeat_result(response, prev)
-            .ok_or_else(|| Status::internal("nothing cannot conflict"))?;
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+        if !matches!(result, Err(AppendError::HigherVote(_))) {
             group.shared().hear(&vote);
         }
         Ok(wire::appended_to_wire(result))
@@ -254,7 +251,7 @@ impl PeerService for PeerServer {
         clones::examine(&self.directory, Sender::of(&request)?).await?;
         let request = request.into_inner();
         let group = self.replica(request.group, request.generation).await?;
-        let vote = wire::vote_request_from_wire(&request).map_err(wrong)?;
+        let vote = wire::vote_request_from_wire(&request, group.vote()).map_err(wrong)?;
         let candidate = vote.vote.leader_id.voted_for;
         // This can wait for the candidate, so the checks of this node's own state come after it.
         if returning::lacks_applied(
@@ -288,7 +285,7 @@ impl PeerService for PeerServer {
             ));
         }
         // For a transfer, the leader has ended its own lease, so this node may vote immediately.
-        if !vote.leadership_transfer && !group.shared().is_settled() {
+        if vote.leadership_transfer_from.is_none() && !group.shared().is_settled() {
             return Err(Status::unavailable("this node has just restarted"));
         }
         let response = if request.pre_vote {

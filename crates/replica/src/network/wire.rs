@@ -3,14 +3,12 @@
 use openraft::{
     alias::VoteOf,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-        VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use tidemill_proto::peer::v1::{
-    self as peer, append_response::Result as AppendResult,
-    transfer_leader_response::Result as Transfer,
+    self as peer, append_response::Result as Appended, transfer_leader_response::Result as Transfer,
 };
 use tidemill_types::PartitionId;
 
@@ -84,51 +82,35 @@ fn matching_to_wire(log_id: Option<LogId>) -> peer::Matching {
     }
 }
 
-pub(super) fn appended_to_wire(result: StreamAppendResult<Types>) -> peer::AppendResponse {
+pub(super) fn appended_to_wire(result: AppendResult<Types>) -> peer::AppendResponse {
     peer::AppendResponse {
         result: Some(match result {
-            Ok(log_id) => AppendResult::Matching(matching_to_wire(log_id)),
-            Err(StreamAppendError::Conflict(log_id)) => {
-                AppendResult::Conflict(log_id_to_wire(log_id))
+            Ok(log_id) => Appended::Matching(matching_to_wire(log_id)),
+            // Without the hint, the leader only needs a few more messages to find the common entries.
+            Err(AppendError::Conflict { log_id, hint: _ }) => {
+                Appended::Conflict(log_id_to_wire(log_id))
             }
-            Err(StreamAppendError::HigherVote(vote)) => {
-                AppendResult::HigherVote(vote_to_wire(&vote))
-            }
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote_to_wire(&vote)),
         }),
     }
 }
 
 pub(super) fn appended_from_wire(
     response: peer::AppendResponse,
-) -> Result<StreamAppendResult<Types>, CodecError> {
+) -> Result<AppendResult<Types>, CodecError> {
     Ok(
         match response
             .result
             .ok_or(CodecError::Malformed("append response"))?
         {
-            AppendResult::Matching(matching) => Ok(matching.log_id.map(log_id_from_wire)),
-            AppendResult::Conflict(log_id) => {
-                Err(StreamAppendError::Conflict(log_id_from_wire(log_id)))
-            }
-            AppendResult::HigherVote(vote) => {
-                Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?))
-            }
+            Appended::Matching(matching) => Ok(matching.log_id.map(log_id_from_wire)),
+            Appended::Conflict(log_id) => Err(AppendError::Conflict {
+                log_id: log_id_from_wire(log_id),
+                hint: None,
+            }),
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
         },
     )
-}
-
-/// Converts a follower's answer to a heartbeat. `prev` is the log id that the heartbeat contained. Returns `None` if
-/// the answer is a conflict but there was no log id, which is impossible.
-pub(super) fn heartbeat_result(
-    response: AppendEntriesResponse<Types>,
-    prev: Option<LogId>,
-) -> Option<StreamAppendResult<Types>> {
-    Some(match response {
-        AppendEntriesResponse::Success => Ok(prev),
-        AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
-        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        AppendEntriesResponse::Conflict => Err(StreamAppendError::Conflict(prev?)),
-    })
 }
 
 /// Encodes a request for a vote. `acknowledged` is how much of the log the receiver has acknowledged, as far as this node
@@ -143,21 +125,27 @@ pub(super) fn vote_request_to_wire(
         group: group.0.into(),
         vote: Some(vote_to_wire(&request.vote)),
         last: request.last_log_id.map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote,
         acknowledged,
         ..Default::default()
     }
 }
 
+/// Decodes a request for a vote. `own` is the present vote of the receiver.
 pub(super) fn vote_request_from_wire(
     request: &peer::VoteRequest,
+    own: VoteOf<Types>,
 ) -> Result<VoteRequest<Types>, CodecError> {
-    let mut vote = VoteRequest::new(
+    let mut vote = VoteRequest::<Types>::new(
         vote_from_wire(request.vote)?,
         request.last.map(log_id_from_wire),
     );
-    vote.leadership_transfer = request.leadership_transfer;
+    // A successor asks for the term after that of its leader, and each term has one leader. A late request of an earlier
+    // transfer must not end the lease of another leader.
+    let is_next = own.leader_id.term.checked_add(1) == Some(vote.vote.leader_id.term);
+    vote.leadership_transfer_from =
+        (request.leadership_transfer && own.committed && is_next).then_some(own);
     Ok(vote)
 }
 
@@ -241,4 +229,27 @@ pub(super) fn transferred_from_wire(
             }),
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Vote;
+
+    #[test]
+    fn transfer_counts_only_for_the_leader_of_the_term_before() {
+        let leader = Vote::new_committed(4, 1);
+        let mut request = VoteRequest::new(Vote::new(5, 2), None);
+        request.leadership_transfer_from = Some(leader);
+        let request = vote_request_to_wire(PartitionId(1), request, false, 0);
+        for (own, expected) in [
+            (leader, Some(leader)),
+            (Vote::new(4, 3), None),
+            (Vote::new_committed(3, 3), None),
+            (Vote::new_committed(5, 3), None),
+        ] {
+            let decoded = vote_request_from_wire(&request, own).expect("valid");
+            assert_eq!(decoded.leadership_transfer_from, expected, "{own}");
+        }
+    }
 }

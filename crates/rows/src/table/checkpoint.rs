@@ -79,7 +79,7 @@ impl CheckpointIndex {
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
         let hash = Hash::of(name.as_bytes()).0;
-        let mut entries = self.0.chunks_exact(ENTRY_BYTES);
+        let mut entries = self.0.as_chunks::<ENTRY_BYTES>().0.iter();
         entries.any(|entry| entry[..HASH_BYTES] == hash[..HASH_BYTES])
     }
 
@@ -91,7 +91,7 @@ impl CheckpointIndex {
 
     /// Returns the numbers of the messages with the checkpoints.
     pub fn numbers(&self) -> impl Iterator<Item = u32> {
-        let entries = self.0.chunks_exact(ENTRY_BYTES);
+        let entries = self.0.as_chunks::<ENTRY_BYTES>().0.iter();
         entries.filter_map(|entry| Some(u32::from_be_bytes(*entry.last_chunk()?)))
     }
 }

@@ -112,7 +112,11 @@ async fn place(
     let mut ids = target.voters.iter().map(|voter| voter.id);
     if run::planted(Planted::ReplacedTooEarly)
         && version == followed
-        && ids.any(|id| view.members.learner_ids().any(|learner| learner == id))
+        && ids.any(|id| {
+            view.members
+                .non_write_voter_ids()
+                .any(|learner| learner == id)
+        })
     {
         let ids = target.voters.iter().map(|voter| voter.id).collect();
         return view

@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt, stream};
 use openraft::{
     base::BoxStream,
     errors::RPCError,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use prost::Message as _;
 use tidemill_proto::peer::v1 as peer;
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{limits::APPEND_TIMEOUT, options::Planted, raft::Types, run, shared::Shared};
 
-type Answers = BoxStream<'static, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Answers = BoxStream<'static, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// Opens the stream. It ends at the end of `input`, or at the first answer that reports a conflict.
 pub(super) async fn open<S>(

@@ -14,8 +14,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use prost::Message as _;
@@ -54,7 +54,7 @@ pub(crate) struct Client {
     pub(super) shared: Arc<Shared>,
 }
 
-type Answer = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// As in production, openraft pauses after this error before its next attempt.
 pub(super) fn failure(why: &str) -> RPCError<Types> {
@@ -72,6 +72,7 @@ fn bytes_of(message: &impl prost::Message) -> Bytes {
 /// As in production: an answer to a heartbeat is useless after one heartbeat interval.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(125);
 
+#[expect(clippy::result_large_err, reason = "openraft defines the errors")]
 impl Client {
     async fn ask(&self, request: Request, wait: Duration) -> Result<Bytes, RPCError<Types>> {
         let answer = self.links.call(self.node, self.target, self.group, request);
@@ -165,12 +166,12 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Answer {
         // openraft uses `stream_append` instead. This method exists for transports without streams.
         let input = Box::pin(stream::once(async { request }));
         let mut answers = self.append(input).await;
         match answers.next().await {
-            Some(answer) => answer.map(Into::into),
+            Some(answer) => answer,
             None => Err(failure("the stream ended")),
         }
     }

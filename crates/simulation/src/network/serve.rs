@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use openraft::{Snapshot, async_runtime::WatchReceiver, raft::StreamAppendError};
+use openraft::{Snapshot, async_runtime::WatchReceiver, raft::AppendError};
 use prost::Message as _;
 use tidemill_proto::peer::v1 as peer;
 use tidemill_types::PartitionId;
@@ -228,8 +228,8 @@ impl Server {
 
     async fn vote(&self, group: &Group, bytes: Bytes) -> Option<Bytes> {
         let request = peer::VoteRequest::decode(bytes).ok()?;
-        let vote = wire::vote_request_from_wire(&request).ok()?;
-        if !vote.leadership_transfer && !group.shared().is_settled() {
+        let vote = wire::vote_request_from_wire(&request, group.vote()).ok()?;
+        if vote.leadership_transfer_from.is_none() && !group.shared().is_settled() {
             run::count("votes rejected after a restart");
             return None;
         }
@@ -261,13 +261,12 @@ async fn heartbeat(group: &Group, bytes: Bytes) -> Option<Bytes> {
     let request = peer::AppendRequest::decode(bytes).ok()?;
     let report = wire::report_from_wire(&request);
     let request = wire::append_from_wire(request).ok()?;
-    let (prev, vote) = (request.prev_log_id, request.vote);
+    let vote = request.vote;
     if !group.shared().agrees_with(group.replica(), &vote, &report) {
         return None;
     }
-    let response = group.raft().append_entries(request).await.ok()?;
-    let result = wire::heartbeat_result(response, prev)?;
-    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+    let result = group.raft().append_entries(request).await.ok()?;
+    if !matches!(result, Err(AppendError::HigherVote(_))) {
         group.shared().hear(&vote);
     }
     Some(wire::appended_to_wire(result).encode_to_vec().into())

@@ -110,7 +110,7 @@ impl Node {
         let membership = metrics.membership_config.membership();
         Some((
             membership.get_joint_config().clone(),
-            membership.learner_ids().collect(),
+            membership.non_write_voter_ids().collect(),
         ))
     }
 }

@@ -162,7 +162,7 @@ impl Truth {
                 run::trace_text(|| {
                     let (voters, learners) = (
                         members.get_joint_config(),
-                        Vec::from_iter(members.learner_ids()),
+                        Vec::from_iter(members.non_write_voter_ids()),
                     );
                     format!(
                         "partition {}: voters {voters:x?}, learners {learners:x?}",

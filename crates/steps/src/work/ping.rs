@@ -22,7 +22,7 @@ pub(super) async fn keep_asking<F: Future<Output = ()>>(
     ping: impl Fn() -> F,
 ) -> Infallible {
     if !(session.hello.answers_pings || session.hello.confirms_deliveries) {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     loop {
         tokio::select! {

@@ -43,7 +43,7 @@ fn write_until_killed(dir: &Path) {
     let store = open(dir);
     let (sender, receiver) = sync_channel(IN_FLIGHT);
     std::thread::spawn(move || {
-        for index in 0_u64.. {
+        for index in 0..u64::MAX {
             for group in 0..GROUPS {
                 let log = store.log(PartitionId(group));
                 let next = log.last_index().map_or(0, |last| last + 1);
@@ -118,7 +118,7 @@ fn change_until_killed(dir: &Path) {
     let store = open_small(dir);
     let state = store.state(GROUP).expect("state");
     let mut out = std::io::stdout();
-    for number in 1_u64.. {
+    for number in 1..u64::MAX {
         let rows = TABLES.map(|table| Mutation::Put {
             key: key::start(GROUP, table).freeze(),
             // The values have different lengths, so that the column families do not fill their memory at the same time.

@@ -239,7 +239,7 @@ fn signed_bytes_cannot_be_divided_into_another_request() {
 }
 
 pub(super) fn hmac(secret: &[u8], text: &[u8]) -> Vec<u8> {
-    use hmac::{Hmac, Mac};
+    use hmac::{Hmac, KeyInit as _, Mac};
     let mut mac = Hmac::<sha2::Sha256>::new_from_slice(secret).expect("any length");
     mac.update(text);
     mac.finalize().into_bytes().to_vec()
