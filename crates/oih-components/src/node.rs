@@ -13,7 +13,7 @@ use tidemill_python::sandbox::{
 };
 use tokio::{process::Command, time::timeout};
 
-/// The oldest major version that the runner works with.
+/// The oldest major version that the runner works with. Components run unmodified, and may use what later versions have removed.
 const VERSION_MIN: u32 = 20;
 /// Maximum time in which Node reports its version.
 const ANSWER: Duration = Duration::from_secs(60);

@@ -50,7 +50,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Also returns what can run here, for people: `Python 3.11.7, Node.js 24.1.0; sandbox: files, signals`. Cancel
+    /// Also returns what can run here, for people: `Python 3.11.7, Node.js 26.1.0; sandbox: files, signals`. Cancel
     /// `leaving` when the worker cannot wait for its runs any longer.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 // Converts messages into what workflows receive, and their results into messages, by the rules of convert.py.
 //
 // The runner for Node.js has four files: convert.cjs, load.cjs, steps.cjs and main.cjs. The host joins them into one, in this
-// order. It supports Node.js 20 and later, and uses no package. The host knows only the codes of Python, and renames them.
+// order. It supports Node.js 26 and later, and uses no package. The host knows only the codes of Python, and renames them.
 'use strict'
 
 /** A file, a result or a setting that cannot be used, with the code of the failure. */

@@ -67,20 +67,13 @@ class File {
   /** Returns the source with spaces instead of its types, so that lines and columns stay. */
   withoutTypes() {
     const { stripTypeScriptTypes } = require('node:module')
-    if (!stripTypeScriptTypes) {
-      const needed = process.versions.node.startsWith('23.') ? '23.2' : '22.13'
-      const advice = 'Upgrade its Node.js, or write the code in JavaScript'
-      const message = `TypeScript needs Node.js ${needed} or later, but this machine has ${process.versions.node}. ${advice}`
-      // The file is not at fault, so the host returns the step for another machine.
-      throw new Refused(message, 'PYTHON_ENVIRONMENT')
-    }
     // Otherwise each log would begin with a warning about an experimental feature.
     const { emitWarning } = process
     process.emitWarning = () => {}
     try {
       return stripTypeScriptTypes(this.source)
     } catch (error) {
-      // Newer versions begin the stack with the line and its text.
+      // The stack begins with the line and its text.
       throw this.mistakeIn(String(error.stack)) ?? new Refused(error.message, 'PYTHON_LOAD')
     } finally {
       process.emitWarning = emitWarning

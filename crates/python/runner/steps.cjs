@@ -26,11 +26,6 @@ class Order {
   /** The last call with each name. */
   #last = new Map()
 
-  constructor() {
-    // Before Node.js 24, promises keep their stores apart only after the first use of one.
-    line.enterWith(undefined)
-  }
-
   /** Records a call, whose caller must call `end` when it is done. Must run in the same turn as the user's code. */
   begin(name) {
     const [last, inherited] = [this.#last.get(name), line.getStore()]

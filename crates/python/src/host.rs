@@ -190,7 +190,6 @@ impl Host {
     ///
     /// # Errors
     /// `PYTHON_LOAD` if it cannot be loaded or has no function `workflow`. `PYTHON_ENVIRONMENT` if Python does not start.
-    /// `JAVASCRIPT_ENVIRONMENT` if Node.js is too old for TypeScript.
     pub async fn load(
         &self,
         environment: &Environment,

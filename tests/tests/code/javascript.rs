@@ -1,4 +1,4 @@
-//! JavaScript on a real node. The tests need Node.js 20 or later, and npm.
+//! JavaScript on a real node. The tests need Node.js 26 or later, and npm.
 
 use std::{env, os::unix::fs::symlink};
 

@@ -35,9 +35,8 @@ use crate::{
 };
 
 /// The oldest version that the runner supports.
-const OLDEST: Version = [20, 0, 0];
-const GET_NODE: &str =
-    "JavaScript needs `node` on the PATH: version 20 or later, and 22.13 or later for TypeScript";
+const OLDEST: Version = [26, 0, 0];
+const GET_NODE: &str = "JavaScript needs `node` on the PATH: version 26 or later";
 /// The unit that Tidemill brings forbids the executable memory that Node.js needs.
 const NO_JIT: &str = "Under systemd, it needs `MemoryDenyWriteExecute=no`";
 /// Prints the version, and the program itself instead of a link or the script of a version manager.

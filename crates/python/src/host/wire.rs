@@ -119,10 +119,9 @@ pub(super) struct Reported {
 
 impl From<Reported> for Failure {
     fn from(reported: Reported) -> Self {
-        const CODES: [&str; 10] = [
+        const CODES: [&str; 9] = [
             "CHECKPOINT_NESTED",
             "CHECKPOINT_REJECTED",
-            "PYTHON_ENVIRONMENT",
             "PYTHON_EXCEPTION",
             "PYTHON_EXIT",
             "PYTHON_LOAD",
@@ -133,15 +132,11 @@ impl From<Reported> for Failure {
             "PYTHON_SETTINGS",
         ];
         let code = CODES.into_iter().find(|code| *code == reported.code);
-        // The interpreter is too old for the file. Code that forges this only repeats its own step, as with `PYTHON_LOST`.
-        // The worker logs the message, so a long one does not count.
-        let is_of_machine =
-            code == Some("PYTHON_ENVIRONMENT") && reported.message.len() <= LIMITS.message_bytes;
         Self {
             code: code.unwrap_or("PYTHON_EXCEPTION"),
             message: reported.message,
             traceback: reported.traceback,
-            is_of_machine,
+            is_of_machine: false,
             is_temporary: false,
             line: reported.line,
             module: reported.module,
@@ -161,20 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn old_interpreter_is_a_fault_of_the_machine_but_a_wrong_file_is_not() {
-        for (code, expected) in [("PYTHON_ENVIRONMENT", true), ("PYTHON_LOAD", false)] {
-            let json = format!(r#"{{"code": "{code}", "message": "", "traceback": ""}}"#);
-            let reported: Reported = serde_json::from_str(&json).expect("a failure");
-            let failure = Failure::from(reported);
-            assert_eq!((failure.code, failure.is_of_machine), (code, expected));
-        }
-        let forged = Reported {
-            code: "PYTHON_ENVIRONMENT".to_owned(),
-            message: "x".repeat(LIMITS.message_bytes + 1),
-            traceback: String::new(),
-            line: None,
-            module: None,
-        };
-        assert!(!Failure::from(forged).is_of_machine);
+    fn code_cannot_blame_its_machine() {
+        let json = r#"{"code": "PYTHON_ENVIRONMENT", "message": "", "traceback": ""}"#;
+        let reported: Reported = serde_json::from_str(json).expect("a failure");
+        let failure = Failure::from(reported);
+        assert_eq!(
+            (failure.code, failure.is_of_machine),
+            ("PYTHON_EXCEPTION", false)
+        );
     }
 }

@@ -26,7 +26,7 @@ async fn node() -> Workshop {
             keep_free: 0,
             is_strict: true,
         }),
-        environment: environment.expect("Node.js 20 or later"),
+        environment: environment.expect("Node.js 26 or later"),
         _folder: folder,
     }
 }
@@ -315,29 +315,13 @@ async fn process_that_ends_while_it_loads_gives_its_last_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn typescript_keeps_its_lines_or_names_the_version_that_it_needs() {
+async fn typescript_keeps_its_lines() {
     let workshop = node().await;
     let source = "interface Order {\n  total: number\n}\n\
                   export default function (order: Order): number {\n  if (!order.total) throw new Error('none')\n  \
                   return order.total * 2\n}";
     let code = file("order.ts", source);
     let report = workshop.run(&code, json!({"total": 2})).await;
-    let version = workshop.environment.version.split('.');
-    if version
-        .map(|part| part.parse::<u32>().expect("a number"))
-        .lt([22, 13])
-    {
-        assert!(
-            failure(&report)
-                .1
-                .contains("TypeScript needs Node.js 22.13")
-        );
-        let error = report.result.expect_err("it cannot run");
-        assert_eq!(error.code, "JAVASCRIPT_ENVIRONMENT");
-        assert!(error.message.contains("Upgrade its Node.js"));
-        assert!(error.is_of_machine && !error.is_fatal());
-        return;
-    }
     assert_eq!((data(&report), &*report.log), (json!(4), ""));
     let report = workshop.run(&code, json!({})).await;
     assert_eq!(report.result.expect_err("it throws").line, Some(5));
