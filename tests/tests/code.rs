@@ -488,3 +488,25 @@ def workflow(ctx, request, settings):
     .await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_does_not_undo_a_stop_while_it_loads_its_file() -> Result<()> {
+    let story = Story::start().await?;
+    let file = story.file("slow.py", "def workflow(settings): ...")?;
+    story.run(&["code", "push", &file]).await?.success()?;
+    let gate = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let port = gate.local_addr()?.port();
+    let source = format!(
+        "import socket\nsocket.create_connection(('127.0.0.1', {port})).recv(1)\ndef workflow(settings): ..."
+    );
+    story.file("slow.py", &source)?;
+    let stop = async {
+        let _loading = tokio::time::timeout(Duration::from_secs(60), gate.accept()).await??;
+        story.run(&["flow", "stop", "slow"]).await?.success()
+    };
+    let push = ["code", "push", &file];
+    let (pushed, _) = tokio::try_join!(story.run(&push), stop)?;
+    ensure!(pushed.stderr.contains("during this push"), "{pushed}");
+    ensure!(story.json(&["flow", "get", "slow"]).await?["status"] == "inactive");
+    Ok(())
+}

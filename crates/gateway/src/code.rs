@@ -81,7 +81,6 @@ impl Handle for PushCodeRequest {
         seal_settings(caller, &self.flow, &mut self.settings).await?;
         let partitions = caller.gateway.node.partition_count();
         self.new_flow_id = FlowId::anywhere(clock::now(), partitions, rand::random()).to_string();
-        self.base = None;
         let check = Self {
             check_only: true,
             ..self.clone()
@@ -92,7 +91,7 @@ impl Handle for PushCodeRequest {
         }
         let mut notes = checked.notes.clone();
         if !self.no_start {
-            self.base = checked.base;
+            self.base = self.base.or(checked.base);
             notes.extend(install::install(caller, &self, checked).await?);
         }
         let pushed = ask_catalog(caller, &self).await?;
@@ -203,7 +202,7 @@ fn answer(
         !(pushed.settings.contains_key(*name) || request.settings.contains_key(*name))
     };
     pushed.missing_settings = read.filter(is_missing).map(str::to_owned).collect();
-    pushed.base = None;
+    pushed.base = pushed.base.filter(|_| request.check_only);
     pushed.node = Language::of(&request.file).id().to_owned();
     if let Some(flow) = &mut pushed.flow {
         let draft = document(&mem::take(&mut flow.document))?;

@@ -6,7 +6,10 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use tidemill_flow::python;
 use tidemill_python::{Kind, Language};
-use tidemill_sdk::api::{FlowOwner, PushCodeRequest};
+use tidemill_sdk::{
+    ErrorKind,
+    api::{FlowOwner, PushCodeRequest},
+};
 use tidemill_types::text::shell_word;
 use tokio::time::timeout;
 
@@ -85,6 +88,29 @@ impl Push {
             Some(file) => read_file(file)?,
             None => Map::new(),
         };
+        let file = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let name = self.name.as_deref();
+        let name = name.unwrap_or_else(|| Language::stem(&file));
+        let client = context.client().await?;
+        // Locking and loading can take minutes, and the push must not undo what others do meanwhile.
+        let probe = PushCodeRequest {
+            flow: name.to_owned(),
+            file: file.to_string(),
+            source: "0".to_owned(),
+            without_request: true,
+            node: self.node.clone().unwrap_or_default(),
+            no_start: true,
+            check_only: true,
+            ..PushCodeRequest::default()
+        };
+        let base = match client.send(probe).await {
+            Ok(checked) => checked.base,
+            // This may be about the placeholder. The push itself reports what is wrong with the real code.
+            Err(error) if matches!(error.kind, ErrorKind::Invalid { .. } | ErrorKind::Rejected) => {
+                None
+            }
+            Err(error) => return Err(error.into()),
+        };
         let ready = LocalPython::new()?
             .load(&self.file, &context.output)
             .await?;
@@ -99,8 +125,6 @@ impl Push {
                 }
             }));
         }
-        let name = self.name.as_deref();
-        let name = name.unwrap_or_else(|| Language::stem(&script.file));
         let request = PushCodeRequest {
             flow: name.to_owned(),
             file: script.file.clone(),
@@ -117,10 +141,10 @@ impl Push {
             no_start: self.no_start,
             connection: self.connection,
             concurrency: self.concurrency,
+            base,
             ..PushCodeRequest::default()
         };
 
-        let client = context.client().await?;
         let mut push = pin!(client.send(request));
         let pushed = match timeout(SHORT, &mut push).await {
             Ok(pushed) => pushed,
