@@ -62,22 +62,10 @@ pub use self::plan::{Fault, Move, Planned, plan};
 
 /// Debug assertions of openraft that fail in correct runs. Each has its source position and an explanation. Release
 /// builds have no such assertions, and behave correctly in these cases. Any other panic is a problem.
-const KNOWN_ASSERTIONS: [(&str, &str); 3] = [
-    (
-        "replication/stream_state.rs:228",
-        "a debug assertion of openraft failed on a former leader, because its log was truncated while it sent entries. \
-         In a release build it sends a heartbeat with its old term, which is rejected",
-    ),
-    (
-        "io_progress.rs:126",
-        "a debug assertion of openraft failed while a snapshot was installed. The cause is unknown; the log is correct",
-    ),
-    (
-        "log_handler/mod.rs:80",
-        "a debug assertion of openraft failed, because its own policy purges fewer log entries than were requested by \
-         size. A release build purges the smaller number",
-    ),
-];
+const KNOWN_ASSERTIONS: [(&str, &str); 1] = [(
+    "io_progress.rs:131",
+    "a debug assertion of openraft failed while a snapshot was installed. The cause is unknown; the log is correct",
+)];
 /// A node logs this when it uses a new certificate.
 const RENEWED: &str = "using a new certificate";
 /// Beginning of the name of a campaign's folder. The process id follows.

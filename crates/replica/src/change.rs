@@ -135,8 +135,9 @@ where
 
 /// Completes abandoned changes of voters in the partitions that this node leads. Runs until it is dropped.
 ///
-/// openraft takes the second step in the future of the request, so a timeout or a new leader prevents it. The partition then
-/// needs a majority of both the old and the new voters. If the request is only slow, one of the two writes is rejected.
+/// A change of more than one voter has two steps, and so has each change by an older release. openraft takes the second step in
+/// the future of the request, so a timeout or a new leader prevents it. The partition then needs a majority of both the old and
+/// the new voters. If the request is only slow, one of the two writes is rejected.
 pub(crate) async fn complete_abandoned(groups: impl Fn() -> Vec<Group>) {
     let mut seen = BTreeMap::new();
     loop {

@@ -89,7 +89,7 @@ fn lacks(voters: &[u64], id: u64) -> bool {
     !voters.is_empty() && !voters.contains(&id)
 }
 
-/// Returns the voters, without those that come or go. A change of voters has two steps. Between them, both the old and the
+/// Returns the voters, without those that come or go. A change of voters can have two steps. Between them, both the old and the
 /// new voters need a majority.
 fn settled_voters(members: &Membership) -> Vec<u64> {
     let is_in_all = |id: &u64| {

@@ -15,15 +15,10 @@ pub enum Planted {
     SnapshotWithoutFence,
     /// Replicas apply every batch, whatever its epoch and number.
     FenceIgnored,
-    /// openraft's `enable_leader_restore` is on, as by default.
-    LeaderRestore,
     /// The state keeps the first members of the cluster for ever.
     MembersNotUpdated,
     /// A failed flush of the state counts as successful.
     FlushErrorIgnored,
-    /// openraft may send a request without entries while other requests are open. It then mistakes their answers for
-    /// the answer to this request.
-    AskedTooEarly,
     /// The activator reports that the home partition has armed or disarmed a flow, without asking the partition.
     HandOverBelieved,
     /// Nodes recognise each other by id alone. So a node that has lost its disk can still vote as the old member.
@@ -40,17 +35,15 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 14] = [
         Self::NoSyncBeforeAck,
         Self::VoteNotPersisted,
         Self::LogOutOfOrder,
         Self::FlushNotDurable,
         Self::SnapshotWithoutFence,
         Self::FenceIgnored,
-        Self::LeaderRestore,
         Self::MembersNotUpdated,
         Self::FlushErrorIgnored,
-        Self::AskedTooEarly,
         Self::HandOverBelieved,
         Self::DirectoriesIgnored,
         Self::ReplicaIdReused,

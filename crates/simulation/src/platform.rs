@@ -11,7 +11,7 @@ use openraft::{OptionalSend, async_runtime::AsyncRuntime};
 use rand::{SeedableRng, rngs::SmallRng};
 
 use self::watch::SimulatedWatch;
-use crate::{options::Planted, run};
+use crate::run;
 
 /// openraft's own runtime for tokio, except for its random numbers and its watch channel. Tokio's watch channel wakes
 /// its receivers in a random order, so two runs with the same seed would differ.
@@ -81,10 +81,6 @@ impl AsyncRuntime for Runtime {
     {
         self.0.block_on(future)
     }
-}
-
-pub(crate) fn leader_restore() -> bool {
-    run::planted(Planted::LeaderRestore)
 }
 
 /// Duration of a flush, a checkpoint or the installation of a snapshot, in milliseconds.

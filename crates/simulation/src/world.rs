@@ -71,14 +71,8 @@ pub struct World {
 /// Time at which a simulation starts, in milliseconds since the Unix epoch.
 const BEGIN_MS: i64 = 1_800_000_000_000;
 /// Source positions of openraft's debug assertions that fail in correct runs; `tests/src/campaign.rs` explains them.
-/// Such a failure ends the node's process like a crash. The third one fails after two purges of the log: the first, by
-/// size, waits until nobody reads the log; the second, by openraft after a snapshot, asks for less. A release build has
-/// no assertion there, and purges less.
-const KNOWN_ASSERTIONS: [&str; 3] = [
-    "replication/stream_state.rs:228",
-    "io_progress.rs:126",
-    "log_handler/mod.rs:80",
-];
+/// Such a failure ends the node's process like a crash.
+const KNOWN_ASSERTIONS: [&str; 1] = ["io_progress.rs:131"];
 /// Time without faults at the start, in milliseconds.
 const QUIET_MS: u64 = 1_000;
 

@@ -103,20 +103,14 @@ fn ignored_fence_is_found() {
 }
 
 #[test]
-fn restored_leadership_is_found() {
-    check(Planted::LeaderRestore, &["no log id", "I1", "I7"]);
-}
-
-#[test]
 fn ignored_flush_error_is_found() {
-    check(Planted::FlushErrorIgnored, &["a node starts", "I1", "I7"]);
-}
-
-#[test]
-fn answer_to_another_request_is_found() {
-    // The simulation finds this as an outdated read on a leader that was paused and replaced. Few seeds cause it;
-    // one of them is 569.
-    check_from(550, Options::default(), Planted::AskedTooEarly, &["I1"]);
+    // Few seeds cause it; one of them is 922.
+    check_from(
+        900,
+        Options::default(),
+        Planted::FlushErrorIgnored,
+        &["a node starts", "I1", "I7"],
+    );
 }
 
 #[test]

@@ -20,12 +20,11 @@ const SEEDS_WITH_MOVES: u64 = 14;
 
 /// Events that must happen at least once in all seeds with three nodes together. Without one of them, the runs would
 /// not test enough.
-const MUST_HAPPEN: [&str; 52] = [
+const MUST_HAPPEN: [&str; 51] = [
     "batches",
     "batches rejected by the fence",
     "calls for a lost data directory",
     "calls of nodes that are no members",
-    "changes of members found half made",
     "changes of members rejected",
     "clocks wrong",
     "completions answered",

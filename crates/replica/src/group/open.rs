@@ -23,7 +23,6 @@ use crate::{
     log::Log,
     machine::Machine,
     network::Network,
-    platform,
     raft::Raft,
     space::SpaceWatch,
     tasks::Tasks,
@@ -57,7 +56,8 @@ fn engine_config(config: &ReplicaConfig) -> Config {
         // The keeper starts the heartbeats.
         enable_tick: false,
         enable_pre_vote: Some(true),
-        enable_leader_restore: Some(platform::leader_restore()),
+        // A former leader would become a candidate at once, before its data is compared with that of the others.
+        enable_leader_restore: Some(false),
         // Pauses between two attempts to reach a member. They are short, because a member that returns gets no entries
         // before the next attempt. Heartbeats do not depend on them.
         backoff: Some("20ms 50ms 100ms 200ms ..300ms".to_owned()),

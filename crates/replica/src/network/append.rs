@@ -82,7 +82,6 @@ where
                 Some((Err(failure.of(&Status::aborted(why))), None))
             }
             Ok(None) => None,
-            Ok(Some(_)) if in_flight.is_ambiguous() => None,
             Ok(Some(answer)) => match wire::appended_from_wire(answer) {
                 Ok(answer) => Some((Ok(answer), Some((answers, in_flight, failure, session)))),
                 Err(error) => Some((Err(failure.of(&Status::internal(error.to_string()))), None)),

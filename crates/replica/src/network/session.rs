@@ -35,7 +35,6 @@ pub(super) struct InFlight {
     sent_at: Mutex<VecDeque<(Instant, usize)>>,
     is_given: AtomicBool,
     is_overtaken: AtomicBool,
-    is_ambiguous: AtomicBool,
 }
 
 impl InFlight {
@@ -46,7 +45,6 @@ impl InFlight {
             sent_at: Mutex::default(),
             is_given: AtomicBool::new(false),
             is_overtaken: AtomicBool::new(false),
-            is_ambiguous: AtomicBool::new(false),
         }
     }
 
@@ -96,11 +94,6 @@ impl InFlight {
     /// Returns whether the requests have ended because the follower needs entries that were purged.
     pub fn is_overtaken(&self) -> bool {
         self.is_overtaken.load(Relaxed)
-    }
-
-    /// Returns whether openraft could match an answer to the wrong request. It must then receive no more answers.
-    pub fn is_ambiguous(&self) -> bool {
-        self.is_ambiguous.load(Relaxed)
     }
 
     /// Waits until there are entries after `sent`, the last index that was sent. If all requests are answered, waits
@@ -156,14 +149,6 @@ where
 /// Forwards the requests. Asks openraft for the next one only when there are entries for it, or when all earlier ones
 /// are answered.
 ///
-/// When an answer arrives, openraft looks for its request by the last log entry. But a request without entries has the
-/// same last entry as the request before it, so openraft could choose the wrong one. This is dangerous, because each
-/// answer is also a promise: for some time after the request was created, the follower supports no other leader. If
-/// openraft chose a request that was created later, the leader would trust the promise for too long, and would serve
-/// reads while another leader is elected. Therefore, no request without entries may be created while others are in
-/// flight. (Seed 1218 of the test campaign found this: a node was stopped for four seconds, and then received old
-/// answers.)
-///
 /// A leader reports a commit together with new entries, or in a request without entries if there are none. With a
 /// single client, that would double the number of messages. So a commit first waits a short time for entries.
 pub(super) fn with_entries<S>(
@@ -179,12 +164,6 @@ where
             in_flight.wait_for_entries(sent).await;
         }
         let request = input.next().await?;
-        if request.entries.is_empty() && !in_flight.is_empty() {
-            // Entries were appended, but openraft does not know that yet. This is very rare, but such a request must
-            // not be sent.
-            in_flight.is_ambiguous.store(true, Relaxed);
-            return None;
-        }
         let last = request.entries.last().map(|last| &last.log_id);
         let last = last.or(request.prev_log_id.as_ref());
         let sent = Some(last.map_or(0, |last| last.index()));
@@ -322,7 +301,6 @@ mod tests {
         }
         shared.set_appended(6);
         assert!(sent.next().now_or_never().flatten().is_some());
-        assert!(!in_flight.is_ambiguous());
     }
 
     #[tokio::test(start_paused = true)]
@@ -342,15 +320,6 @@ mod tests {
         let start = Instant::now();
         assert!(sent.next().await.is_some());
         assert!(start.elapsed() >= COMMIT_WAIT);
-    }
-
-    #[tokio::test]
-    async fn unexpected_request_without_entries_ends_the_session() {
-        let requests = vec![request(3, vec![entry(4)]), request(4, vec![])];
-        let (mut sent, in_flight, _shared) = fixture(requests, 5);
-        assert!(sent.next().await.is_some());
-        assert!(sent.next().await.is_none());
-        assert!(in_flight.is_ambiguous());
     }
 
     #[tokio::test]

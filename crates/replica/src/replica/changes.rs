@@ -200,3 +200,78 @@ impl Replica {
         self.has_plan() || last.is_none_or(|group| group.member(node).is_some())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, future::poll_fn, task::Poll, time::Duration};
+
+    use futures::future::{join_all, select_all};
+    use openraft::ChangeMembers;
+    use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
+    use tokio::runtime::Handle;
+
+    use super::*;
+    use crate::{ReplicaConfig, change::GroupView};
+
+    // The public changes take a single step, except for moves, which are repeated until they are done.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn leader_completes_an_abandoned_change_of_voters() {
+        let folders = [1, 2, 3].map(|id| (NodeId(id), tempfile::tempdir().expect("a folder")));
+        let (mut replicas, mut members) = (Vec::new(), Vec::new());
+        for (id, folder) in &folders {
+            let config = ReplicaConfig::new(*id, "test", tidemill_test_servers::free_address());
+            let identity = StoreIdentity::new("test", *id);
+            let store = NodeStore::open(folder.path(), &identity, StoreOptions::default());
+            members.push(Member {
+                id: *id,
+                peer: config.peer_listen.to_string(),
+                grpc: format!("127.0.0.1:{}", 7000 + id.0),
+                http: String::new(),
+                voter: true,
+            });
+            let started = Replica::start(
+                config,
+                store.expect("a store"),
+                Default::default(),
+                Handle::current(),
+            );
+            replicas.push(started.await.expect("started"));
+        }
+        for made in join_all(replicas.iter().map(|one| one.bootstrap(&members, 1))).await {
+            made.expect("created");
+        }
+        let leading = replicas.iter().map(|replica| {
+            let group = replica.group(PartitionId(1)).expect("a partition");
+            Box::pin(async move {
+                group
+                    .leadership()
+                    .wait_for(|now| now.is_self)
+                    .await
+                    .expect("it runs");
+                group
+            })
+        });
+        let (group, ..) = select_all(leading).await;
+        let joint = group.start_epoch().await.expect("an epoch").index + 1;
+        // A majority of three voters need not include this one, so the change has two steps.
+        let alone = ChangeMembers::ReplaceAllVoters(BTreeSet::from([group.replica()]));
+        let view = GroupView::of(group.raft());
+        let mut change = Box::pin(view.write(alone, true));
+        // The commit of the first step wakes the change. One more poll would take the second step.
+        poll_fn(|context| {
+            if group.stats().last_log >= joint {
+                return Poll::Ready(());
+            }
+            assert!(change.as_mut().poll(context).is_pending());
+            Poll::Pending
+        })
+        .await;
+        drop(change);
+        let wait = group.raft().wait(Some(Duration::from_secs(20)));
+        let done = wait.voter_ids([group.replica()], "the second step").await;
+        let entry = *done.expect("completed").membership_config.log_id();
+        assert_eq!(entry.map(|id| id.index()), Some(joint + 1));
+        drop(group);
+        join_all(replicas.iter().map(|replica| replica.stop())).await;
+    }
+}

@@ -37,16 +37,15 @@ async fn removal_continues_when_its_caller_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_completes_an_abandoned_change_of_voters() {
+async fn abandoned_removal_from_one_partition_is_reported() {
     let mut nodes = cluster(1, SnapshotPolicy::default()).await;
     let at = leader(&nodes, GROUP).await;
     let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].member());
     let group = nodes[at].group(GROUP);
-    let joint = group.start_epoch().await.expect("epoch").index + 1;
+    let entry = group.start_epoch().await.expect("epoch").index + 1;
     let mut change = Box::pin(replica.remove_from(GROUP, other.id));
-    // The commit of the first step wakes the change. One more poll would take the second step.
     poll_fn(|context| {
-        if group.stats().last_log >= joint {
+        if group.stats().last_log >= entry {
             return Poll::Ready(());
         }
         assert!(change.as_mut().poll(context).is_pending());
@@ -54,10 +53,15 @@ async fn leader_completes_an_abandoned_change_of_voters() {
     })
     .await;
     drop(change);
-    applied(&group, joint + 1).await;
-    // The node is still in the catalog, so the operator must learn of it, and may keep it.
-    assert_eq!(replica.unfinished_changes().len(), 1);
-    replica.add_member(&other).await.expect("added again");
+    applied(&group, entry).await;
+    // The node is still in the catalog, so the operator must learn of it, and can finish the removal.
+    let reported = async {
+        while replica.unfinished_changes().len() != 1 {
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(PATIENCE, reported).await.expect("reported in time");
+    replica.remove_member(other.id).await.expect("removed");
     drop(group);
     stop(&mut nodes).await;
 }

@@ -20,7 +20,7 @@ use super::{
     session::{InFlight, while_open, while_readable, with_entries},
     wire,
 };
-use crate::{limits::APPEND_TIMEOUT, options::Planted, raft::Types, run, shared::Shared};
+use crate::{limits::APPEND_TIMEOUT, raft::Types, run, shared::Shared};
 
 type Answers = BoxStream<'static, Result<AppendResult<Types>, RPCError<Types>>>;
 
@@ -45,13 +45,7 @@ where
     let session = CancellationToken::new();
     let input = stream::once(std::future::ready(first)).chain(input);
     let input = while_readable(input, Arc::clone(&in_flight));
-    // `with_entries` prevents that openraft sends a request without entries while others are open. The planted bug
-    // omits it.
-    let input = if run::planted(Planted::AskedTooEarly) {
-        Box::pin(input).left_stream()
-    } else {
-        with_entries(Box::pin(input), Arc::clone(&in_flight)).right_stream()
-    };
+    let input = with_entries(Box::pin(input), Arc::clone(&in_flight));
     let requests = while_open(Box::pin(input), Arc::clone(&in_flight), &session);
     let pump = {
         let links = Arc::clone(links);
@@ -79,9 +73,6 @@ where
                     (Err(failure("the log is purged beyond")), None)
                 });
             };
-            if in_flight.is_ambiguous() {
-                return None;
-            }
             match next {
                 Ok(answer) => match wire::appended_from_wire(answer) {
                     Ok(answer) => Some((Ok(answer), Some((answers, in_flight, session)))),
