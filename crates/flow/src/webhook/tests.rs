@@ -240,6 +240,11 @@ fn invalid_xml_is_rejected() {
     let nested = |depth: usize| format!("{}{}", "<a>".repeat(depth), "</a>".repeat(depth));
     assert!(message_of(&post("text/xml", attributes(WEBHOOK_XML_ATTRIBUTES_MAX))).is_ok());
     assert!(message_of(&post("text/xml", nested(WEBHOOK_DEPTH_MAX))).is_ok());
+    let error = message_of(&post("text/xml", "<a><b></a>".to_owned())).expect_err("no XML");
+    assert!(
+        format!("{error:?}").contains("expected `</b>`"),
+        "{error:?}"
+    );
     for xml in [
         "",
         "hello",

@@ -44,7 +44,7 @@ fn read(text: &str) -> Result<Value, String> {
                 "its JSON would have more than {WEBHOOK_XML_OBJECTS_MAX} objects"
             ));
         }
-        let event = reader.read_event().map_err(|error| error.to_string())?;
+        let event = reader.read_event().map_err(reason)?;
         match event {
             Event::Start(start) => {
                 if open.len() > WEBHOOK_DEPTH_MAX {
@@ -66,9 +66,7 @@ fn read(text: &str) -> Result<Value, String> {
             Event::Text(part) => innermost(&mut open).add_text(&part.xml10_content(), false),
             Event::CData(part) => innermost(&mut open).add_text(&part.xml10_content(), true),
             Event::GeneralRef(reference) => {
-                let character = reference
-                    .resolve_char_ref()
-                    .map_err(|error| error.to_string())?;
+                let character = reference.resolve_char_ref().map_err(reason)?;
                 let name = reference.xml10_content();
                 let character = match (character, name.as_ref()) {
                     (Some(character), _) => character,
@@ -130,7 +128,7 @@ impl Element {
             }
             let value = attribute
                 .normalized_value(XmlVersion::Implicit1_0)
-                .map_err(|error| error.to_string())?;
+                .map_err(reason)?;
             let name = attribute.key.0.to_owned();
             if attributes
                 .insert(name, Value::String(value.into_owned()))
@@ -190,4 +188,11 @@ fn put(members: &mut Map<String, Value>, name: String, value: Value) {
         Some(Value::Array(items)) => items.push(value),
         Some(first) => *first = Value::Array(vec![first.take(), value]),
     }
+}
+
+/// Returns what is wrong with the text. The error itself names only the kind of mistake.
+fn reason(error: quick_xml::Error) -> String {
+    std::error::Error::source(&error)
+        .unwrap_or(&error)
+        .to_string()
 }
