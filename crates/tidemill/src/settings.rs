@@ -76,7 +76,13 @@ fn to_json(value: toml::Value) -> Result<Value, String> {
         toml::Value::String(text) => text.into(),
         toml::Value::Integer(number) => number.into(),
         toml::Value::Boolean(flag) => flag.into(),
-        toml::Value::Datetime(time) => time.to_string().into(),
+        toml::Value::Datetime(mut moment) => {
+            // TOML may leave out the seconds, but RFC 3339 has them.
+            if let Some(time) = &mut moment.time {
+                time.second.get_or_insert(0);
+            }
+            moment.to_string().into()
+        }
         toml::Value::Float(number) => Number::from_f64(number)
             .map(Value::Number)
             .ok_or_else(|| format!("{number} is no JSON"))?,

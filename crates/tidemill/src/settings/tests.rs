@@ -25,6 +25,7 @@ fn settings_are_read_from_toml_and_json() {
         read("a.json", &expected.to_string()).unwrap(),
         map(expected)
     );
+    assert_eq!(read("a.toml", "at = 14:30").unwrap()["at"], "14:30:00");
     for (name, text, reason) in [
         ("a.json", "[1]", "must be a JSON object"),
         ("a.json", "{\"token\": secret}", "not JSON"),
