@@ -53,11 +53,22 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
         });
         let is_looped = |at: &usize| after.pages[*at] || after.errors[*at];
         let beside = beside.reachable(before.iter().copied().filter(|at| !is_looped(at)));
+        // An attachment comes from the connection of an earlier read.
+        let readers = match nodes[read].connection_name() {
+            Some(_) => std::slice::from_ref(&read),
+            None => &before,
+        };
+        let has_file = |at: usize| {
+            let mut readers = readers.iter().map(|reader| &nodes[*reader]);
+            readers.any(|reader| {
+                reader.function == "read" && reader.connection_name() == nodes[at].connection_name()
+            })
+        };
         for &at in &removals {
             let is_beside = beside[at] && before.binary_search(&at).is_err();
             if incomplete[at] {
                 warnings.insert(at, HANDLED_PAGE.to_owned());
-            } else if is_beside && nodes[at].connection_name() == nodes[read].connection_name() {
+            } else if is_beside && has_file(at) {
                 let name = quoted(&nodes[read].id);
                 let message = format!(
                     "it runs beside {name}, and may remove the file before its rows are read: put it after {name}, \
