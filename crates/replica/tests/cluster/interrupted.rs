@@ -1,6 +1,6 @@
 //! Changes of the members whose caller stops waiting.
 
-use std::{future::poll_fn, task::Poll, time::Duration};
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use tidemill_replica::{Group, SnapshotPolicy};
@@ -42,18 +42,8 @@ async fn abandoned_removal_from_one_partition_is_reported() {
     let at = leader(&nodes, GROUP).await;
     let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].member());
     let group = nodes[at].group(GROUP);
-    let entry = group.start_epoch().await.expect("epoch").index + 1;
-    let mut change = Box::pin(replica.remove_from(GROUP, other.id));
-    poll_fn(|context| {
-        if group.stats().last_log >= entry {
-            return Poll::Ready(());
-        }
-        assert!(change.as_mut().poll(context).is_pending());
-        Poll::Pending
-    })
-    .await;
-    drop(change);
-    applied(&group, entry).await;
+    interrupt(&group, replica.remove_from(GROUP, other.id)).await;
+    applied(&group, group.stats().last_log).await;
     // The node is still in the catalog, so the operator must learn of it, and can finish the removal.
     let reported = async {
         while replica.unfinished_changes().len() != 1 {
