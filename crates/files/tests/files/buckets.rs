@@ -241,6 +241,18 @@ async fn page_of_a_proxy_confirms_no_change() {
 }
 
 #[tokio::test]
+async fn page_of_a_proxy_confirms_no_deletion_in_azure() {
+    for body in ["<!DOCTYPE html><title>Maintenance</title>", "{}", ""] {
+        let head = "200 OK\r\nETag: \"1\"\r\nLast-Modified: Tue, 05 Jan 2027 10:00:00 GMT";
+        let (port, _) =
+            serve(move |_| format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())).await;
+        let rig = connect(URLS[1], port).await;
+        let fault = rig.run("delete", json!({"path": "a"})).await.unwrap_err();
+        assert_eq!(fault.code, "FILE_STORE_FAILED", "{body}: {fault:?}");
+    }
+}
+
+#[tokio::test]
 async fn huge_answer_of_a_bucket_is_rejected() {
     let (port, _) =
         serve(|_| format!("200 OK\r\n\r\n{}", " ".repeat(FILE_PART_BYTES_MAX + 1))).await;
