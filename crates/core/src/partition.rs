@@ -52,6 +52,7 @@ mod served;
 mod set_back;
 mod signal;
 mod start;
+mod state_ids;
 mod steps;
 mod subject;
 mod telling;

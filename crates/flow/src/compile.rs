@@ -160,8 +160,10 @@ fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
     } else {
         Value::Object(node.fields.clone())
     };
+    let id: Arc<str> = node.id.as_str().into();
     PlanNode {
-        id: node.id.as_str().into(),
+        state_id: id.clone(),
+        id,
         component: node.component_id.as_str().into(),
         function: node.function.as_str().into(),
         builtin,

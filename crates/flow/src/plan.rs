@@ -89,6 +89,8 @@ impl Plan {
 pub struct PlanNode {
     /// Id of the node in the document.
     pub id: Arc<str>,
+    /// The id under which its node state is stored. The partition replaces it for a node that was renamed.
+    pub state_id: Arc<str>,
     /// Name or id of the component.
     pub component: Arc<str>,
     /// Name of the component's function.

@@ -79,6 +79,8 @@ pub enum Feature {
     RowVersions = 28,
     /// `pages.next` of `http` can read `$page`. An older node would reject such a flow.
     PageNumbers = 29,
+    /// A renamed flow node keeps its node state. An older leader would give it another one.
+    RenamedNodes = 30,
 }
 
 impl Feature {
@@ -102,7 +104,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::PageNumbers.level(),
+        max: Feature::RenamedNodes.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -14,11 +14,13 @@ use tidemill_rows::{
         plan_version_key,
     },
 };
-use tidemill_types::{FlowId, Scope, TenantId, environment::qualified, limits::PLANS_CACHED_MAX};
+use tidemill_types::{
+    FlowId, Scope, TenantId, environment::qualified, flow::FlowDocument, limits::PLANS_CACHED_MAX,
+};
 
 use super::{
-    Partition, SYSTEM, budget::fuel_of_bytes, steps::is_code, timers::SLICE_PAUSE_MS,
-    work::Function,
+    Partition, SYSTEM, budget::fuel_of_bytes, state_ids::with_state_ids, steps::is_code,
+    timers::SLICE_PAUSE_MS, work::Function,
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
@@ -153,6 +155,7 @@ impl Partition {
             .inspect_err(|reason| self.plans.note_failure(id, version, reason))
             .map_err(failure)?;
         self.spend(fuel_of_bytes(plan.expression_bytes));
+        let plan = with_state_ids(plan, &row.state_ids);
         Ok(self.plans.insert(id, version, plan, &row.document))
     }
 
@@ -163,9 +166,9 @@ impl Partition {
     ) -> Result<PartitionReply, DecideError> {
         let id = command.flow;
         let (mut owners, mut name) = (needed(command.owners), command.name);
-        let mut trials = 0;
+        let (mut trials, mut last) = (0, 0);
         if let Some(ArmedFlow { row }) = self.armed_flow(id, rows)? {
-            trials = row.trials;
+            (trials, last) = (row.trials, row.version);
             if row.activation > command.activation
                 || (row.activation == command.activation && !row.armed)
             {
@@ -198,7 +201,10 @@ impl Partition {
         // A start is also the repair of a damaged row.
         let known = self.writes.get(rows, &key)?;
         let known = known.and_then(|row| PlanVersionRow::from_bytes(row).ok());
-        if known.is_some_and(|known| known.content_hash != command.content_hash) {
+        if known
+            .as_ref()
+            .is_some_and(|known| known.content_hash != command.content_hash)
+        {
             let reason = "a version that the catalog has lost had the same number: change the flow, for example its description, \
                           and publish it again";
             return Err(Rejection::invalid("version", reason).into());
@@ -211,6 +217,12 @@ impl Partition {
             &plan,
             command.without_workers,
         )?;
+        let state_ids = match known {
+            // Its executions may still run.
+            Some(known) => known.state_ids,
+            None => self.state_ids_after((id, last), (command.version, &command.document), rows)?,
+        };
+        let plan = with_state_ids(plan, &state_ids);
         // If another version is armed, this one replaces it. The same schedule just continues, so that no occurrence is
         // lost that is delayed by its jitter or waits for the previous execution.
         let is_same_schedule = self.has_schedule_of(id, &command.document, rows)?;
@@ -245,6 +257,7 @@ impl Partition {
         let version = PlanVersionRow {
             document: command.document,
             content_hash: command.content_hash,
+            state_ids,
         };
         self.writes
             .put(plan_version_key(id, command.version), version.to_bytes());
@@ -539,14 +552,8 @@ fn schedule_in(document: &[u8]) -> Option<[serde_json::Value; 2]> {
 
 /// Compiles a document that the catalog has validated. The plan has no schedule if that is for other environments.
 pub(super) fn compile(document: &[u8], environment: &str) -> Result<Plan, String> {
-    let first = |problems: Vec<flow::Problem>| {
-        problems
-            .first()
-            .map_or_else(String::new, |p| format!("{}: {}", p.pointer, p.message))
-    };
-    let value = serde_json::from_slice(document).map_err(|e| e.to_string())?;
-    let document = flow::parse_value(&value).map_err(first)?;
-    let mut plan = flow::compile(&document).map_err(first)?;
+    let document = read_document(document)?;
+    let mut plan = flow::compile(&document).map_err(|problems| first_problem(&problems))?;
     if document
         .trigger
         .schedule
@@ -555,4 +562,15 @@ pub(super) fn compile(document: &[u8], environment: &str) -> Result<Plan, String
         plan.schedule = None;
     }
     Ok(plan)
+}
+
+/// Reads a canonical document.
+pub(super) fn read_document(document: &[u8]) -> Result<FlowDocument, String> {
+    let value = serde_json::from_slice(document).map_err(|e| e.to_string())?;
+    flow::parse_value(&value).map_err(|problems| first_problem(&problems))
+}
+
+fn first_problem(problems: &[flow::Problem]) -> String {
+    let first = problems.first();
+    first.map_or_else(String::new, |p| format!("{}: {}", p.pointer, p.message))
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use tidemill_flow::RetryPolicy;
+use tidemill_flow::{PlanNode, RetryPolicy};
 use tidemill_rows::{
     Hash, Stored,
     journal::{NewRecord, kind},
@@ -90,7 +90,7 @@ impl Partition {
             // A trial changes no state, so it cannot undo a change.
             return Ok(false);
         }
-        let (flow, node) = (execution.row.flow, &execution.node(step.node).id);
+        let (flow, node) = (execution.row.flow, &execution.node(step.node).state_id);
         let state = self.stateless.read(flow, node, &self.writes, rows)?;
         self.spend(fuel_of_bytes(state.len()));
         Ok(Hash(Sha256::digest(&state).into()) != revision)
@@ -106,7 +106,7 @@ impl Partition {
         }
         let set = self
             .writes
-            .read::<NodeStateRow>(rows, &node_state_request_key(own.flow, &node.id))?;
+            .read::<NodeStateRow>(rows, &node_state_request_key(own.flow, &node.state_id))?;
         let Some(set) = set.filter(|set| own.started_at <= set.updated_at) else {
             return Ok(false);
         };
@@ -169,17 +169,17 @@ impl Partition {
         let version = known.ok_or(Rejection::FlowNotActive(flow))?.row.version;
         let plan = self.plan(flow, version, rows)?;
         let with_place = plan.nodes.iter().filter(|one| one.keeps_place);
-        let with_place: Vec<&str> = with_place.map(|one| &*one.id).collect();
-        if !with_place.contains(&&*node) {
+        let Some(PlanNode { state_id, .. }) = with_place.clone().find(|one| *one.id == node) else {
+            let with_place: Vec<&str> = with_place.map(|one| &*one.id).collect();
             let reason = format!(
                 "must be a node with `new`; version {version} has these: {}",
                 with_place.join(", ")
             );
             return Err(Rejection::invalid("node", reason).into());
-        }
+        };
         // Steps may have moved the place since the first request. To set it again would repeat their items.
         let request = [Sha256::digest(&request_id), Sha256::digest(&place)].concat();
-        let request_key = node_state_request_key(flow, &node);
+        let request_key = node_state_request_key(flow, state_id);
         match self.writes.read::<NodeStateRow>(rows, &request_key)? {
             Some(last) if last.state == request => {
                 return Ok(PartitionReply::Done { changed: false });
@@ -200,7 +200,7 @@ impl Partition {
         });
         for (key, state) in [
             (request_key, request.into()),
-            (node_state_key(flow, &node), place),
+            (node_state_key(flow, state_id), place),
         ] {
             let row = NodeStateRow {
                 state,
@@ -210,7 +210,7 @@ impl Partition {
             };
             self.writes.put(key, row.to_bytes());
         }
-        self.stateless.nodes.remove(&(flow, node.into()));
+        self.stateless.nodes.remove(&(flow, state_id.clone()));
         Ok(PartitionReply::Done { changed: true })
     }
 
@@ -224,7 +224,7 @@ impl Partition {
         if !execution.node(node).keeps_place {
             execution.row.cursor_node.get_or_insert(node);
         }
-        let (flow, node) = (execution.row.flow, execution.node(node).id.clone());
+        let (flow, node) = (execution.row.flow, execution.node(node).state_id.clone());
         let row = NodeStateRow {
             state,
             updated_at: self.writes.now(),

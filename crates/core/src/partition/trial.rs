@@ -18,6 +18,7 @@ use super::{
     armed::{ArmedFlow, compile},
     budget::fuel_of_bytes,
     start::Identity,
+    state_ids::with_state_ids,
 };
 use crate::{
     DecideError, Rejection,
@@ -84,6 +85,8 @@ impl Partition {
         let mut row = flow.row;
         row.trials += 1;
         let version = FIRST_TRIAL_VERSION + row.trials;
+        let state_ids = self.state_ids_after((id, row.version), (version, &document), rows)?;
+        let plan = with_state_ids(plan, &state_ids);
         self.plans.insert(id, version, plan, &document);
         let (scope, request_id) = (start.scope.clone(), start.request_id.clone());
         let environment = row.environment.clone();
@@ -93,6 +96,7 @@ impl Partition {
         let plan = PlanVersionRow {
             document,
             content_hash,
+            state_ids,
         };
         self.writes
             .put(plan_version_key(id, version), plan.to_bytes());

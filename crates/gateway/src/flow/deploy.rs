@@ -282,6 +282,19 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
             notes.push(format!("{what}: {}", listed(&ids)));
         }
     }
+    let renamed = tidemill_flow::renamed_nodes(old, new);
+    let kept: BTreeSet<&str> = renamed.iter().flat_map(|(to, from)| [*to, *from]).collect();
+    let moves: Vec<String> = renamed
+        .iter()
+        .map(|(to, from)| format!("{from} to {to}"))
+        .collect();
+    if !moves.is_empty() {
+        let moves: Vec<&str> = moves.iter().map(String::as_str).collect();
+        notes.push(format!(
+            "renamed, with their places and states: {}",
+            listed(&moves)
+        ));
+    }
     let keeps_place: fn(&FlowNode) -> bool = tidemill_flow::keeps_place;
     for (has_state, loss, command) in [
         (keeps_place, "continue at the place", "flow place"),
@@ -291,12 +304,16 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
             "code settings",
         ),
     ] {
-        let renamed = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
-            let mut nodes = document.graph.nodes.iter();
+        let replaced = |document: &FlowDocument, others: &BTreeMap<&str, String>| {
+            let mut nodes = document
+                .graph
+                .nodes
+                .iter()
+                .filter(|node| !kept.contains(&*node.id));
             let found = nodes.find(|node| has_state(node) && !others.contains_key(&*node.id));
             found.map(|node| node.id.clone())
         };
-        if let Some((from, to)) = renamed(old, &after).zip(renamed(new, &before)) {
+        if let Some((from, to)) = replaced(old, &after).zip(replaced(new, &before)) {
             notes.push(format!(
                 "{to} does not {loss} of {from}: see `tidemill {command}`"
             ));
@@ -422,21 +439,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plan_says_that_a_renamed_node_loses_its_place() {
-        let [old, new] = ["a", "b"].map(|id| {
-            let node = json!({"id": id, "componentId": "file", "function": "list", "fields": {"new": {"from": "now"}}});
+    fn plan_says_whether_a_node_with_another_id_keeps_its_place() {
+        let [old, same, other] = [("a", "in/"), ("b", "in/"), ("b", "out/")].map(|(id, path)| {
+            let fields = json!({"path": path, "new": {"from": "now"}});
+            let node =
+                json!({"id": id, "componentId": "file", "function": "list", "fields": fields});
             parse_value(&json!({"graph": {"nodes": [node]}})).expect("valid")
         });
-        assert!(differences(&old, &new)[2].starts_with("b does not continue at the place of a"));
+        assert_eq!(
+            differences(&old, &same)[2..],
+            ["renamed, with their places and states: a to b"]
+        );
+        assert!(differences(&old, &other)[2].starts_with("b does not continue at the place of a"));
     }
 
     #[test]
-    fn plan_says_that_renamed_code_loses_what_its_runs_have_written() {
+    fn plan_says_that_split_code_loses_what_its_runs_have_written() {
         use tidemill_flow::python::{COMPONENT, FUNCTION};
-        let [old, new] = ["a", "b"].map(|id| {
-            let node = json!({"id": id, "componentId": "w", "function": FUNCTION});
-            let mut document = parse_value(&json!({"graph": {"nodes": [node]}})).expect("valid");
-            document.graph.nodes[0].component_id = COMPONENT.to_owned();
+        let [old, new] = [&["a"][..], &["b", "c"]].map(|ids| {
+            let node = |id| json!({"id": id, "componentId": "w", "function": FUNCTION});
+            let nodes: Vec<Value> = ids.iter().map(node).collect();
+            let mut document = parse_value(&json!({"graph": {"nodes": nodes}})).expect("valid");
+            for node in &mut document.graph.nodes {
+                node.component_id = COMPONENT.to_owned();
+            }
             document
         });
         assert!(

@@ -13,7 +13,7 @@ use tidemill_proto::{
     convert::timestamp,
     v1::{GetNodeStateRequest, GetNodeStateResponse, SetPlaceRequest, SetPlaceResponse},
 };
-use tidemill_rows::table::{NodeStateRow, node_state_key};
+use tidemill_rows::table::{NodeStateRow, PlanVersionRow, node_state_key, plan_version_key};
 use tidemill_types::{
     ExecutionId,
     level::Feature,
@@ -39,10 +39,13 @@ impl Call for GetNodeStateRequest {
         leader: Leader<'_, Partition>,
     ) -> CheckResult<GetNodeStateResponse> {
         let rows = leader.read().await?;
-        let Some((_, own)) = rows.armed_flow(flow.id)? else {
+        let Some((armed, own)) = rows.armed_flow(flow.id)? else {
             return Ok(GetNodeStateResponse::default());
         };
-        let row: Option<NodeStateRow> = stored(&own, &node_state_key(flow.id, &self.node))?;
+        let plan: Option<PlanVersionRow> = stored(&own, &plan_version_key(flow.id, armed.version))?;
+        let state_ids = plan.unwrap_or_default().state_ids;
+        let id = state_ids.get(&self.node).unwrap_or(&self.node);
+        let row: Option<NodeStateRow> = stored(&own, &node_state_key(flow.id, id))?;
         let response = row.map(|row| GetNodeStateResponse {
             state: row.state,
             updated_at: Some(timestamp(row.updated_at)),

@@ -60,6 +60,8 @@ stored! {
         document: Bytes = 1,
         /// SHA-256 of the document.
         content_hash: Hash = 2,
+        /// The ids under which flow nodes keep their node states, by the ids of the nodes. Nodes that use their own id are missing.
+        state_ids: std::collections::BTreeMap<String, String> = 3,
     }
 }
 

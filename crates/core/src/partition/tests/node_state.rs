@@ -61,3 +61,73 @@ fn steps_pause_in_proportion_to_their_duration_when_their_changes_meet() {
     bench.advance(10_000);
     assert_eq!(bench.grants.len(), STEPS - 1);
 }
+
+/// Returns a flow whose nodes do not depend on each other. Each is written as its id and its function.
+fn side_by_side(nodes: &[(&str, &str)]) -> String {
+    let node =
+        |(id, function): &(&str, &str)| json!({"id": id, "componentId": "w", "function": function});
+    json!({"name": "counts", "multiRoot": true, "graph": {"nodes": Vec::from_iter(nodes.iter().map(node))}})
+        .to_string()
+}
+
+impl Bench {
+    /// Starts a version and runs it once. Returns the states that its nodes have received, and adds 1 to each.
+    fn count_in(&mut self, flow: FlowId, version: u32, nodes: &[(&str, &str)]) -> Vec<Bytes> {
+        self.arm_version(flow, version, &side_by_side(nodes));
+        self.start(flow, json!(1));
+        let mut grants = std::mem::take(&mut self.grants);
+        grants.sort_by_key(|grant| grant.node.clone());
+        for grant in &grants {
+            assert_eq!(count(self, grant), CompletionStatus::Accepted);
+        }
+        grants.into_iter().map(|grant| grant.node_state).collect()
+    }
+}
+
+#[test]
+fn renamed_node_keeps_its_state_through_all_later_versions() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    assert_eq!(bench.count_in(flow, 1, &[("a", "f")]), [""]);
+    assert_eq!(bench.count_in(flow, 2, &[("b", "f")]), ["1"]);
+    assert_eq!(bench.count_in(flow, 3, &[("c", "f")]), ["2"]);
+    // A rollback repeats nothing.
+    assert_eq!(bench.count_in(flow, 1, &[("a", "f")]), ["3"]);
+    assert_eq!(bench.count_in(flow, 3, &[("c", "f")]), ["4"]);
+    // Another node with the first id has a state of its own.
+    assert_eq!(
+        bench.count_in(flow, 4, &[("a", "g"), ("c", "f")]),
+        ["", "5"]
+    );
+    assert_eq!(bench.count_in(flow, 5, &[("a", "g")]), ["1"]);
+    assert_eq!(
+        bench.count_in(flow, 6, &[("a", "g"), ("c", "f")]),
+        ["2", "6"]
+    );
+    // A new leader reads the ids from the row of the version.
+    bench.fail_over();
+    bench.worker(1, 9);
+    bench.start(flow, json!(1));
+    assert!(bench.grants.iter().any(|grant| grant.node_state == "7"));
+}
+
+#[test]
+fn running_step_and_its_renamed_node_share_one_state() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    bench.start(flow, json!(1));
+    let running = bench.take();
+    assert_eq!(bench.count_in(flow, 2, &[("b", "f")]), [""]);
+    count(&mut bench, &running);
+    bench.advance(10);
+    assert_eq!(bench.take().node_state, "1");
+}
+
+#[test]
+fn renamed_node_has_no_state_beside_an_older_release() {
+    let mut bench = Bench::with_worker(9);
+    bench.partition.level = tidemill_types::level::Feature::RenamedNodes.level() - 1;
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    assert_eq!(bench.count_in(flow, 1, &[("a", "f")]), [""]);
+    assert_eq!(bench.count_in(flow, 2, &[("b", "f")]), [""]);
+}

@@ -206,3 +206,19 @@ fn called_flows_that_wait_do_not_hold_the_next_page_back() {
     }
     assert_eq!(bench.passed_on(&[id]).len(), 300);
 }
+
+#[test]
+fn place_of_a_renamed_node_is_set_by_its_new_id() {
+    let (mut bench, flow) = bench();
+    assert_eq!(bench.set_place(flow, "rows", "4", "first"), Ok(true));
+    bench.arm_version(flow, 2, &FLOW.replace("rows", "orders"));
+    bench.advance(1);
+    bench.start(flow, json!(1));
+    let first = bench.take();
+    assert_eq!(place_of(&first), 4);
+    bench.query(&first, 4);
+    assert_eq!(bench.set_place(flow, "orders", "2", "second"), Ok(true));
+    bench.advance(1);
+    bench.start(flow, json!(2));
+    assert_eq!(place_of(&bench.take()), 2);
+}

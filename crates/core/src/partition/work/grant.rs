@@ -324,7 +324,9 @@ impl Partition {
             }
         }
         let flow = execution.row.flow;
-        let node_state = self.stateless.read(flow, &node.id, &self.writes, rows)?;
+        let node_state = self
+            .stateless
+            .read(flow, &node.state_id, &self.writes, rows)?;
         let messages = inputs.iter().map(|(message, _)| message.payload_len());
         let bytes = TASK_BYTES
             + messages.sum::<usize>()
