@@ -399,3 +399,49 @@ graph:
     )
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postgres_table_is_not_cleared_by_a_sub_flow_that_begins_again_with_other_data()
+-> Result<()> {
+    let server = Postgres::start();
+    server.sql("CREATE TABLE stock (n int)");
+    let cluster = start(1).await?;
+    let cli = cluster.cli();
+    connect(&cli, "db", database(&server.url())).await?;
+    // Only the input of `clear` differs in the second run, so `fill` would be skipped.
+    let flows = "name: refill
+graph:
+  nodes:
+    - {id: ask, componentId: sql, function: query, connection: db, fields: {sql: 'SELECT clock_timestamp() AS at'}}
+    - {id: clear, componentId: sql, function: execute, connection: db, fields: {sql: 'DELETE FROM stock', output: '{% 1 %}'}}
+    - {id: fill, componentId: sql, function: write, connection: db, fields: {table: stock, rows: {n: 7}}}
+    - {id: rest, componentId: wait, function: delay, fields: {duration: 1h}}
+  edges: [{source: ask, target: clear}, {source: clear, target: fill}, {source: fill, target: rest}]
+---
+name: nightly
+graph: {nodes: [{id: call, componentId: subflow, function: run, fields: {flow: refill}}]}";
+    apply(&cli, flows).await?;
+    let id = cluster
+        .client()
+        .await?
+        .start("nightly", &json!({}))
+        .await?
+        .execution_id;
+    let is_filled = || server.sql("SELECT count(*) FROM stock").trim() == "1";
+    until("the table is filled", async || is_filled().then_some(())).await?;
+    let newest = async |flow| Some(cli.json(&["execution", "list", flow]).await.ok()?[0].clone());
+    let has_failed = async |flow| {
+        newest(flow)
+            .await
+            .filter(|found| found["state"] == "failed")
+    };
+    let first = newest("refill").await.context("an execution")?;
+    let first = first["id"].as_str().context("an id")?;
+    cli.run(&["execution", "cancel", first]).await?.success()?;
+    until("the caller fails", async || has_failed("nightly").await).await?;
+    cli.run(&["execution", "redrive", &id]).await?.success()?;
+    let second = until("the second run fails", async || has_failed("refill").await).await?;
+    assert_eq!(second["error_code"], "SQL_INPUT_DIFFERS");
+    ensure!(is_filled());
+    Ok(())
+}

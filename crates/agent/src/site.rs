@@ -113,6 +113,7 @@ impl Machine {
                 is_joined: sent.is_joined,
                 protection: sent.protection,
                 unsettled_since_us: sent.unsettled_since_us,
+                key_seed: sent.key_seed,
                 // A machine serves one tenant, and need not know its number.
                 ..ServedTask::default()
             },

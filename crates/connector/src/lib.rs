@@ -55,6 +55,8 @@ pub struct Call {
     pub place: Option<Value>,
     /// The same text in all attempts of a step, and another one for each other step.
     pub key: String,
+    /// Like `key`, but also the same if a repeated run gives the step another input, as after a restore. `None` if it is unknown.
+    pub key_without_input: Option<String>,
     /// An earlier attempt of this step may have taken effect.
     pub may_have_run: bool,
     /// The author of the flow says that a repetition does no harm.

@@ -549,7 +549,7 @@ pub struct ServedTask {
     /// See [`StepRow::unsettled_since`](tidemill_rows::table::StepRow::unsettled_since). If that is in the future, because the
     /// time was set back, this is a time long ago.
     pub unsettled_since: Option<Timestamp>,
-    /// For `http` steps: like [`TaskGrant::idempotency_key`], but without the input of the step. Empty in steps that began
+    /// For `http` and `sql` steps: like [`TaskGrant::idempotency_key`], but without the input of the step. Empty in `http` steps that began
     /// before [`Feature::StableKeys`](tidemill_types::level::Feature::StableKeys).
     pub key_seed: Bytes,
 }

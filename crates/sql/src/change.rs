@@ -53,7 +53,7 @@ pub async fn run(
     change: &impl Change,
 ) -> Result<Reply, Fault> {
     let endpoint = call.endpoint()?;
-    let table = Table::of(call, dialect)?;
+    let table = Table::of(call, dialect, change.is_repeatable())?;
     let is_protected = table.is_some() || change.is_repeatable() || call.is_idempotent;
     if call.may_have_run && !is_protected {
         return Err(Fault::unknown(format!(
@@ -160,16 +160,19 @@ fn is_read_only(fault: &Fault) -> bool {
     }
 }
 
-/// The row of this step in the `idempotencyTable`.
+/// The rows of this step in the `idempotencyTable`.
 struct Table<'a> {
     call: &'a Call,
     dialect: Dialect,
     name: String,
     key: Value,
+    /// The key of a second row, which tells a repeated run that the step has committed with another input. Such a run skips some
+    /// steps and runs others. If one clears a table and the others fill it, rows would be lost or doubled.
+    key_without_input: Option<Value>,
 }
 
 impl<'a> Table<'a> {
-    fn of(call: &'a Call, dialect: Dialect) -> Result<Option<Self>, Fault> {
+    fn of(call: &'a Call, dialect: Dialect, is_repeatable: bool) -> Result<Option<Self>, Fault> {
         let name = &call.endpoint()?.idempotency_table;
         if name.is_empty() {
             return Ok(None);
@@ -177,15 +180,17 @@ impl<'a> Table<'a> {
         let name = dialect.quote_table(name);
         let name =
             name.map_err(|reason| Fault::connection(format!("`idempotencyTable`: {reason}")))?;
+        let key_without_input = call.key_without_input.as_deref().filter(|_| !is_repeatable);
         Ok(Some(Self {
             call,
             dialect,
             name,
             key: call.key.as_str().into(),
+            key_without_input: key_without_input.map(Value::from),
         }))
     }
 
-    /// Inserts the row, or returns the result of the attempt that has done so. The database makes it wait for an
+    /// Inserts the rows, or returns the result of the attempt that has done so. The database makes it wait for an
     /// attempt that is still running.
     async fn claim(&self, session: &mut Session) -> Result<Option<Value>, Fault> {
         let mut insert = Bound::new(format!(
@@ -193,6 +198,10 @@ impl<'a> Table<'a> {
             self.name
         ));
         insert.bind(self.dialect, &self.key, Kind::Text).push(")");
+        if let Some(key) = &self.key_without_input {
+            insert.push(", (CURRENT_TIMESTAMP, ");
+            insert.bind(self.dialect, key, Kind::Text).push(")");
+        }
         let mut inserted = session.change(insert.clone()).await;
         if inserted
             .as_ref()
@@ -237,6 +246,9 @@ impl<'a> Table<'a> {
             .run(&[select], &mut rows)
             .await
             .map_err(|fault| self.unusable(fault))?;
+        if let (true, Some(key)) = (rows.list.is_empty(), &self.key_without_input) {
+            return Err(self.input_differs(key));
+        }
         let (row, bytes_max) = (rows.list.pop().unwrap_or_default(), self.call.bytes_max);
         let bytes = row["result"].as_str().map_or(0, str::len);
         let parse = move || serde_json::from_str(row["result"].as_str()?).ok();
@@ -272,6 +284,16 @@ impl<'a> Table<'a> {
                 "it did not keep exactly one row for this step",
             ))),
         }
+    }
+
+    fn input_differs(&self, key: &Value) -> Fault {
+        let message = format!(
+            "this step has committed before, with other input. Nothing was changed now, because rows could be lost or doubled. \
+             To keep the earlier result, skip the step. To run all steps again, start the flow with a new request id. To run \
+             only this one, delete the row with the step_key {key} from {}, and redrive it",
+            self.name
+        );
+        fault::failed("SQL_INPUT_DIFFERS", message)
     }
 
     fn unusable(&self, fault: Fault) -> Fault {

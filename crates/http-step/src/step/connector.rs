@@ -129,9 +129,10 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             }
             Err(fault) => fault,
         };
-        // Only a statement runs after the table has shown that no earlier attempt took effect.
-        let has_looked =
-            ["SQL_REJECTED", "SQL_COUNT_DIFFERS"].contains(&fault.code) && has_table(&call);
+        // These errors come only after the table has shown that no earlier attempt took effect.
+        let has_looked = ["SQL_REJECTED", "SQL_COUNT_DIFFERS", "SQL_INPUT_DIFFERS"]
+            .contains(&fault.code)
+            && has_table(&call);
         let is_unconfirmed = ![0, REQUEST_SUCCEEDED].contains(&step.served.protection);
         let is_in_doubt = is_unconfirmed || (call.may_have_run && !plan.is_harmless());
         let fault = match fault.verdict {
@@ -272,6 +273,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 .ok()
                 .filter(|place: &Value| !place.is_null()),
             key: step.task.idempotency_key.clone(),
+            key_without_input: (step.served.key_seed.first_chunk())
+                .map(|seed| format!("step_{:032x}", u128::from_be_bytes(*seed))),
             may_have_run: was_lost || known != 0 || (plan.is_harmless() && step.task.attempt > 1),
             is_idempotent: plan.is_idempotent,
             timeout: Duration::from_millis(match step.served.timeout_ms {

@@ -43,6 +43,7 @@ async fn returns_each_new_row_once(db: Database) {
 
 async fn reports_outcomes(db: Database) {
     outcomes::idempotency_table_makes_cut_commits_exact(&db).await;
+    outcomes::step_that_has_committed_does_not_run_with_other_input(&db).await;
     outcomes::cut_commits_are_unknown_without_protection(&db).await;
     outcomes::deadlock_is_retried(&db).await;
     outcomes::table_that_cannot_be_created_is_explained(&db).await;

@@ -12,6 +12,7 @@ fn payment(endpoint: &Endpoint, n: usize) -> Call {
         json!({"sql": "INSERT INTO payments VALUES (:n) RETURNING n", "parameters": {"n": n}});
     Call {
         key: format!("step-{n}"),
+        key_without_input: Some(format!("payment-{n}")),
         ..call(endpoint, "execute", fields)
     }
 }
@@ -43,6 +44,44 @@ pub async fn idempotency_table_makes_cut_commits_exact(db: &Database) {
         db.sql("SELECT COUNT(*), COUNT(DISTINCT n) FROM payments"),
         "201\t201"
     );
+}
+
+pub async fn step_that_has_committed_does_not_run_with_other_input(db: &Database) {
+    db.sql("CREATE TABLE stock (n int PRIMARY KEY)");
+    let mut endpoint = db.endpoint.clone();
+    endpoint.idempotency_table = "tidemill_steps".into();
+    let step = |node: &str, input: u32| {
+        let (function, fields) = match node {
+            "clear" => ("execute", json!({"sql": "DELETE FROM stock"})),
+            "fill" => ("write", json!({"table": "stock", "rows": {"n": input}})),
+            _ => (
+                "write",
+                json!({"table": "stock", "key": ["n"], "rows": {"n": input}}),
+            ),
+        };
+        Call {
+            key: format!("{node}-{input}"),
+            key_without_input: Some(node.into()),
+            is_idempotent: node == "clear",
+            ..call(&endpoint, function, fields)
+        }
+    };
+    for node in ["clear", "fill"] {
+        assert_eq!(db.run(&step(node, 1)).await.unwrap().remark, None);
+    }
+    for node in ["clear", "fill"] {
+        assert!(db.run(&step(node, 1)).await.unwrap().remark.is_some());
+        let other = db.run(&step(node, 2)).await;
+        assert_failed(other, "SQL_INPUT_DIFFERS", &format!("step_key \"{node}\""));
+    }
+    assert_eq!(db.sql("SELECT SUM(n) FROM stock"), "1");
+    // The way out that the error names.
+    db.sql("DELETE FROM tidemill_steps WHERE step_key = 'fill'");
+    assert_eq!(db.run(&step("fill", 2)).await.unwrap().remark, None);
+    for input in [10, 20] {
+        assert_eq!(db.run(&step("upsert", input)).await.unwrap().remark, None);
+    }
+    assert_eq!(db.sql("SELECT SUM(n) FROM stock"), "33");
 }
 
 pub async fn completion_type_of_mariadb_does_not_end_the_session(db: &Database) {

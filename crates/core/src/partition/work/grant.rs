@@ -337,8 +337,9 @@ impl Partition {
         let mut key_seed = Bytes::new();
         let idempotency_key = if execution.row.keys_follow_request {
             let source = key_without_input(&execution.row, id.step, step, &node.id);
-            // A step has a path only if all nodes know the seed, so all of its attempts get one.
-            if node.builtin == Some(Builtin::Http) && path_of(step).is_some() {
+            // A request has a path only if all nodes know the seed, so all of its attempts get one.
+            let is_request = node.builtin == Some(Builtin::Http) && path_of(step).is_some();
+            if is_request || node.builtin == Some(Builtin::Sql) {
                 key_seed = Bytes::copy_from_slice(&Hash::of(&source).0);
             }
             idempotency_key(source, &inputs)

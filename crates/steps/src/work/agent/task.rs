@@ -185,6 +185,12 @@ impl Line {
             is_joined: served.is_joined,
             protection: served.protection,
             unsettled_since_us: served.unsettled_since_us,
+            // With a seed, a request would get another key at a machine with this release than at an older one.
+            key_seed: if is_connector {
+                served.key_seed
+            } else {
+                Default::default()
+            },
             now_us: (self.node.clock)().0,
             message_bytes_max: config.message_bytes_max as u64,
             pause_ms_max: self.pause_ms_max(),
