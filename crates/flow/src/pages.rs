@@ -31,18 +31,12 @@ pub(crate) fn replaces_one_file(node: &FlowNode) -> bool {
         && path.is_some_and(|path| !path.contains("{%"))
 }
 
-/// Returns the nodes that read a stored file as a table: by its path, or as an attachment after `file read`.
-pub(crate) fn reads_of_files(nodes: &[FlowNode], graph: &Digraph) -> Vec<usize> {
-    let reads = |component: Builtin| {
-        let all = 0..nodes.len();
-        all.filter(move |at| {
-            nodes[*at].component_id == component.component() && nodes[*at].function == "read"
-        })
+/// Returns the nodes that read a table. Even an attachment may be a stored file, which another flow has fetched.
+pub(crate) fn reads_of_files(nodes: &[FlowNode]) -> impl Iterator<Item = usize> {
+    let reads = |node: &FlowNode| {
+        node.component_id == Builtin::Table.component() && node.function == "read"
     };
-    let has_file = graph.reachable(reads(Builtin::File));
-    reads(Builtin::Table)
-        .filter(|at| has_file[*at] || nodes[*at].fields.contains_key("path"))
-        .collect()
+    (0..nodes.len()).filter(move |at| reads(&nodes[*at]))
 }
 
 pub(crate) fn removes_file(node: &FlowNode) -> bool {
@@ -131,8 +125,7 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
         .map(|edge| (edge.source.index(), edge.target.index(), edge.on))
         .collect();
     let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
-    let reads: Vec<_> = reads_of_files(written, &graph)
-        .into_iter()
+    let reads: Vec<_> = reads_of_files(written)
         .map(|read| (read, AfterRead::of(read, written, &edges)))
         .collect();
     for removal in all.clone().filter(removes) {

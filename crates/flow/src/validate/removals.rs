@@ -34,7 +34,7 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
     let is_success = |edge: &(usize, usize, usize)| written[edge.2].on != On::Error;
     let (whole, successes) = (along(&|_| true), along(&is_success));
     let mut warnings = BTreeMap::new();
-    for read in reads_of_files(nodes, &whole) {
+    for read in reads_of_files(nodes) {
         let (before, after) = (whole.upstream(read), AfterRead::of(read, nodes, &kinds));
         if after.ignores_error_edges {
             warnings.insert(read, IGNORED_EDGE.to_owned());

@@ -397,13 +397,13 @@ fn removals_wait_for_the_steps_on_their_way_and_run_one_by_one() {
 }
 
 #[test]
-fn removal_waits_for_the_pages_of_an_attachment_from_a_file() {
+fn removal_waits_for_the_pages_of_an_attachment_wherever_it_comes_from() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(
         "name: h
 graph:
   nodes:
-    - {id: fetch, componentId: file, function: read, connection: f, fields: {path: a.csv}}
+    - {id: fetch, componentId: w, function: f}
     - {id: a, componentId: table, function: read}
     - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}
   edges: [{source: fetch, target: a}, {source: a, target: remove}]
