@@ -445,3 +445,47 @@ graph: {nodes: [{id: call, componentId: subflow, function: run, fields: {flow: r
     ensure!(is_filled());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sftp_file_is_removed_by_a_sub_flow_only_when_its_caller_has_read_it() -> Result<()> {
+    let partner = Sshd::start();
+    let cluster = start(1).await?;
+    let cli = cluster.cli();
+    let auth =
+        json!({ "type": "key", "username": partner.user, "key": partner.new_key("ed25519") });
+    let connection = json!({ "baseUrl": partner.url(), "auth": auth, "hostKey": partner.host_key });
+    connect(&cli, "partner", connection).await?;
+    let flows = "name: tidy
+graph: {nodes: [{id: remove, componentId: file, function: delete, connection: partner, fields: {path: '{% path %}'}}]}
+---
+name: import
+graph:
+  nodes:
+    - {id: rows, componentId: table, function: read, connection: partner, fields: {path: '{% read %}', output: '{% $ %}'}}
+    - {id: call, componentId: subflow, function: run, fields: {flow: tidy, data: {path: '{% remove %}'}}}
+  edges: [{source: rows, target: call}]";
+    apply(&cli, flows).await?;
+    for (name, rows) in [("large.csv", 1_500), ("small.csv", 1), ("other.csv", 1)] {
+        std::fs::write(
+            partner.folder.join(name),
+            format!("a,b\n{}", "1,2\n".repeat(rows)),
+        )?;
+    }
+    for (read, remove, stays) in [
+        ("large.csv", "large.csv", true),
+        ("large.csv", "other.csv", false),
+        ("small.csv", "small.csv", false),
+    ] {
+        let data = json!({ "read": read, "remove": remove }).to_string();
+        let ended = cli
+            .run(&["execution", "start", "import", "--data", &data, "--wait"])
+            .await?;
+        let newest = &cli.json(&["execution", "list", "tidy"]).await?[0];
+        ensure!(
+            (newest["error_code"] == "FILE_BEING_READ") == stays,
+            "{ended}"
+        );
+        assert_eq!(partner.folder.join(remove).exists(), stays, "{remove}");
+    }
+    Ok(())
+}

@@ -114,6 +114,7 @@ impl Machine {
                 protection: sent.protection,
                 unsettled_since_us: sent.unsettled_since_us,
                 key_seed: sent.key_seed,
+                unread_files: sent.unread_files,
                 // A machine serves one tenant, and need not know its number.
                 ..ServedTask::default()
             },

@@ -552,6 +552,8 @@ pub struct ServedTask {
     /// For `http` and `sql` steps: like [`TaskGrant::idempotency_key`], but without the input of the step. Empty in `http` steps that began
     /// before [`Feature::StableKeys`](tidemill_types::level::Feature::StableKeys).
     pub key_seed: Bytes,
+    /// See [`ParentRow::unread_files`](tidemill_rows::table::ParentRow::unread_files).
+    pub unread_files: Vec<u64>,
 }
 
 /// What a partition's actor does when the batch is applied.

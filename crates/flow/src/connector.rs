@@ -6,6 +6,7 @@
 mod functions;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,7 @@ use tidemill_types::{
 pub use self::functions::component_of;
 pub(crate) use self::functions::functions;
 use self::functions::{Effect, Function, Kind, Spec};
+pub use self::unread::{UNREAD_FILE, file_id, unread_file};
 use crate::{
     Builtin,
     http::{

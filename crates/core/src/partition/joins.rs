@@ -63,7 +63,7 @@ impl Partition {
             self.forget_arrivals(id, node, 0..arrivals.len());
             // Group the messages by edge. The stable sort keeps the order of arrival within each edge.
             arrivals.sort_by_key(|input| input.edge);
-            self.add_step(id, NodeIndex(node), arrivals, 0);
+            self.add_step(id, NodeIndex(node), arrivals, Default::default());
         }
     }
 

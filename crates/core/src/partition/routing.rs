@@ -16,7 +16,12 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, budget::fuel_of_bytes, execution::Execution, steps::error};
+use super::{
+    Partition,
+    budget::fuel_of_bytes,
+    execution::Execution,
+    steps::{Source, error},
+};
 use crate::command::Targets;
 
 /// Number of flow nodes that can be compared in the time of one unit of fuel.
@@ -149,7 +154,7 @@ impl Partition {
         let has_paths = self.level >= Feature::StableKeys.level();
         let (_, step) = self.executions.step(from);
         let (before, first) = (path_of(step).unwrap_or(from.step.into()), step.delivered);
-        let list = step.list;
+        let source = Source::of(step);
         if has_paths {
             self.change_step(from, |step| step.delivered += routes.len() as u32);
         }
@@ -171,9 +176,9 @@ impl Partition {
                     arrivals.push(input);
                     self.touch(id);
                 } else if self.count_iteration(id, target) {
-                    self.add_step(id, target, vec![input], list);
+                    self.add_step(id, target, vec![input], source);
                 } else {
-                    self.add_step_over_loop_limit(id, target, input, list);
+                    self.add_step_over_loop_limit(id, target, input, source);
                 }
             }
         }
@@ -220,11 +225,11 @@ impl Partition {
         id: ExecutionId,
         node: NodeIndex,
         input: InputRow,
-        list: u32,
+        source: Source,
     ) {
         let node_of_loop = &self.executions[id].plan.nodes[node.index()];
         let limit = node_of_loop.max_iterations.unwrap_or_default();
-        let step = self.create_step(id, node, vec![input], list);
+        let step = self.create_step(id, node, vec![input], source);
         self.mark_dead(
             step,
             error(

@@ -3,7 +3,7 @@
 //! input on before they run.
 
 use bytes::Bytes;
-use tidemill_flow::{Builtin, NodeIndex, On};
+use tidemill_flow::{Builtin, NodeIndex, On, connector::unread_file};
 use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{ErrorRow, REQUEST_SUCCEEDED, StepState, queue_key},
@@ -18,7 +18,7 @@ use super::{
     Partition,
     complete::with_targets,
     failure::{LEASES_LOST, TIMEOUT, bounded},
-    steps::error,
+    steps::{Source, error},
 };
 use crate::{
     command::{CompletionStatus, OutputMessage, SentRequest, ServedOutcome, Targets},
@@ -182,7 +182,8 @@ impl Partition {
             return CompletionStatus::Accepted;
         }
         let (node, inputs) = (NodeIndex(step.node), self.inputs_of_next_page(id));
-        let (replaced_input, list) = (step.replaced_input, step.list);
+        let (replaced_input, source) = (step.replaced_input, Source::of(step));
+        let is_table = execution.node(step.node).builtin == Some(Builtin::Table);
         let first_page_at =
             (self.level >= Feature::SameRequests.level()).then(|| step.time_of_fields());
         if execution.row.steps >= EXECUTION_STEPS_MAX {
@@ -194,8 +195,13 @@ impl Partition {
             self.fail(id, error, actor);
             return CompletionStatus::Accepted;
         }
+        // Only the messages of this page inherit its file. The next page may be the last one.
+        let file = if is_table { unread_file(&place) } else { 0 };
+        if file != 0 {
+            self.change_step(id, |step| step.unread_file = file);
+        }
         if self.return_messages(id, with_targets(messages), node_state, actor) {
-            let next = self.create_step(id.execution, node, inputs, list);
+            let next = self.create_step(id.execution, node, inputs, source);
             self.unwritten.bytes += place.len();
             self.executions[id.execution].resize(0, place.len());
             self.change_step(next, |step| {
@@ -203,6 +209,9 @@ impl Partition {
                 step.first_page_at = first_page_at;
             });
             self.queue_page(next);
+        } else if file != 0 {
+            // A redrive reads this page again, and then creates the next one from this step.
+            self.change_step(id, |step| step.unread_file = source.unread_file);
         }
         CompletionStatus::Accepted
     }

@@ -397,7 +397,7 @@ impl Partition {
     pub(super) fn add_roots(&mut self, id: ExecutionId) {
         let plan = Arc::clone(&self.executions[id].plan);
         for root in &plan.roots {
-            self.add_step(id, *root, vec![InputRow::default()], 0);
+            self.add_step(id, *root, vec![InputRow::default()], Default::default());
         }
         self.settle(id);
     }

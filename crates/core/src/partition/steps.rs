@@ -22,6 +22,22 @@ use super::{
 };
 use crate::command::FlowFailure;
 
+/// What a step inherits from the one that it comes from. The first steps and joins inherit nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Source {
+    list: u32,
+    pub unread_file: u64,
+}
+
+impl Source {
+    pub const fn of(step: &StepRow) -> Self {
+        Self {
+            list: step.list,
+            unread_file: step.unread_file,
+        }
+    }
+}
+
 impl Partition {
     /// Creates a step and adds it to its queue.
     pub(super) fn add_step(
@@ -29,19 +45,19 @@ impl Partition {
         id: ExecutionId,
         node: NodeIndex,
         inputs: Vec<InputRow>,
-        list: u32,
+        source: Source,
     ) {
-        let step = self.create_step(id, node, inputs, list);
+        let step = self.create_step(id, node, inputs, source);
         self.enqueue_in_order(step);
     }
 
-    /// Creates a pending step without adding it to a queue. `list` is that of the step that it comes from, or 0.
+    /// Creates a pending step without adding it to a queue.
     pub(super) fn create_step(
         &mut self,
         id: ExecutionId,
         node: NodeIndex,
         inputs: Vec<InputRow>,
-        list: u32,
+        source: Source,
     ) -> StepId {
         let now = self.writes.now();
         let execution = &mut self.executions[id];
@@ -55,9 +71,11 @@ impl Partition {
         execution.row.bytes += STEP_BYTES;
         count_at(&mut execution.live_at, node.0, false, true);
         let from = inputs.first().map_or(0, |input| input.from_step);
+        let Source { list, unread_file } = source;
         let begins_list = list == 0 && has_order(execution.node(node.0));
         let row = Box::new(StepRow {
             list: if begins_list { step.step + 1 } else { list },
+            unread_file,
             node: node.0,
             state: StepState::Pending,
             created_at: now,

@@ -104,6 +104,7 @@ fn step(grant: &TaskGrant) -> ServedStep {
             protection: served.protection,
             unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
             key_seed: served.key_seed,
+            unread_files: served.unread_files,
         },
         lease_in_doubt: CancellationToken::new(),
     }

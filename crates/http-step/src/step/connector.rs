@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use tidemill_connector::{Call, Endpoint, Fault, Reply, Verdict};
 use tidemill_flow::{
     Builtin,
-    connector::{ConnectorPlan, RESULT_INVALID, component_of},
+    connector::{ConnectorPlan, RESULT_INVALID, UNREAD_FILE, component_of, file_id},
     parsed_json_bytes,
 };
 use tidemill_http::for_flow;
@@ -36,6 +36,9 @@ use crate::{
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// A connector ends its attempt itself when the time is over, and knows what has happened. It gets this much longer.
 const GRACE: Duration = Duration::from_secs(30);
+
+const BEING_READ: &str = "the file stays, because a calling flow has not read all of its pages: remove it in that flow, or call \
+                          this one after a `join: all`";
 
 /// An attempt that is ready to begin.
 struct Prepared<F> {
@@ -93,6 +96,11 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         else {
             return Ok(Ended::NotBegun(memory::PAUSE));
         };
+        let file = file_of(&call);
+        let removes = component == Builtin::File && ["delete", "move"].contains(&&*call.function);
+        if removes && file.is_some_and(|file| step.served.unread_files.contains(&file)) {
+            return Err(fatal("FILE_BEING_READ", BEING_READ));
+        }
         let found = reach.found.as_deref();
         let connection = found.map(|found| S::connection(found).0);
         if let Some(pause) = self.turn(step, connection).await {
@@ -125,7 +133,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 if let Some(remark) = reply.remark {
                     shown.add_remark(remark);
                 }
-                return self.replied(step, plan, input, reply).await;
+                return self.replied(step, plan, input, (reply, file)).await;
             }
             Err(fault) => fault,
         };
@@ -347,7 +355,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         step: &ServedStep,
         plan: Arc<ConnectorPlan>,
         input: Arc<Input>,
-        mut reply: Reply,
+        (mut reply, file): (Reply, Option<u64>),
     ) -> Result<Ended, ErrorRow> {
         let (next, place) = (reply.next.take(), reply.place.take());
         let state = plan.keeps_place().then(|| NodeState {
@@ -379,7 +387,11 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         }
         Ok(Ended::Succeeded {
             messages,
-            place: next.map(|next| serde_json::json!({ "next": next }).to_string().into()),
+            place: next.map(|next| {
+                serde_json::json!({ "next": next, UNREAD_FILE: file })
+                    .to_string()
+                    .into()
+            }),
             state,
         })
     }
@@ -389,6 +401,12 @@ fn unknown_because(reason: &str) -> Fault {
     Fault::unknown(format!(
         "an earlier attempt may have taken effect. It was not repeated, because {reason}"
     ))
+}
+
+/// Identifies the file that the field `path` names.
+fn file_of(call: &Call) -> Option<u64> {
+    let base = &call.endpoint.as_ref()?.url;
+    Some(file_id(base.as_str(), call.fields["path"].as_str()?))
 }
 
 fn has_table(call: &Call) -> bool {

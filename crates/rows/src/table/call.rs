@@ -151,6 +151,9 @@ stored! {
         key_version: Option<u32> = 10,
         /// Whether the caller passes the output on to one that may have gone on without it. An older leader ignores or drops it.
         may_lose_output: bool = 11,
+        /// The files that the execution must not remove: [`StepRow::unread_file`](super::StepRow::unread_file) of all steps that have called it,
+        /// directly or through other flows. An older leader ignores or drops it.
+        unread_files: Vec<u64> = 12,
     }
 }
 

@@ -61,6 +61,7 @@ proptest! {
             replaced_input: times.1.map(|_| numbers[2]),
             delivered: numbers[5],
             first_page_at: times.1.map(Timestamp),
+            unread_file: u64::MAX,
             checkpoints: times.1.map(|_| CheckpointsRow { index: numbers[0], count: numbers[1], bytes: numbers[2] }),
             protection: u64::from(numbers[3]),
             unsettled_since: times.2.map(Timestamp),

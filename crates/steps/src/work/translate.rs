@@ -41,6 +41,7 @@ pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionT
         protection: served.protection,
         unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
         key_seed: served.key_seed,
+        unread_files: served.unread_files,
     });
     let since = grant.address_since;
     let address = since.and_then(|since| node.answer_url(grant.task.step, since));

@@ -383,6 +383,8 @@ impl Partition {
                     .unsettled_since
                     .map(|since| if since > now { LONG_AGO } else { since }),
                 key_seed,
+                unread_files: (execution.row.parent.as_ref())
+                    .map_or_default(|parent| parent.unread_files.clone()),
             }),
             bytes,
         };

@@ -191,6 +191,7 @@ impl Line {
             } else {
                 Default::default()
             },
+            unread_files: served.unread_files,
             now_us: (self.node.clock)().0,
             message_bytes_max: config.message_bytes_max as u64,
             pause_ms_max: self.pause_ms_max(),

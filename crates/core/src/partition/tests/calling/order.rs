@@ -83,3 +83,27 @@ fn flow_without_concurrency_accepts_items_in_any_order() {
     pair.deliver(second);
     assert_eq!(pair.children().len(), 1);
 }
+
+#[test]
+fn children_take_turns_and_a_cancelled_parent_gives_the_place_back() {
+    let parent =
+        "graph: {nodes: [{id: a, componentId: subflow, function: run, fields: {flow: child}}]}";
+    let mut pair = Pair::new(parent, &format!("concurrency: 1\n{}", chain(1)));
+    let [first, second, third] = [1, 2, 3].map(|n| pair.start(json!(n)));
+    assert_eq!(
+        (pair.called.grants.len(), pair.called.count(Table::Turn)),
+        (1, 3)
+    );
+    pair.caller.send(PartitionCommand::Cancel(CancelExecution {
+        scope: Scope::open(),
+        execution: second,
+        reason: String::new(),
+        request_id: "cancel".into(),
+    }));
+    pair.exchange();
+    assert_eq!(pair.called.count(Table::Turn), 2);
+    pair.called.echo_all();
+    pair.exchange();
+    let outputs = [first, third].map(|id| pair.caller.outputs(id, 0));
+    assert_eq!(outputs, [[json!(1)], [json!(3)]]);
+}

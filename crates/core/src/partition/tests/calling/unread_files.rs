@@ -1,0 +1,91 @@
+//! Tests of calls for the pages of a file.
+
+use super::{super::served::page, *};
+
+const IMPORT: &str = "name: parent
+graph:
+  nodes:
+    - {id: read, componentId: table, function: read, connection: f, fields: {path: a.csv}}
+    - {id: map, componentId: transform, function: jsonata, fields: {expression: $}}
+    - {id: call, componentId: subflow, function: run, fields: {flow: child}}
+  edges: [{source: read, target: map}, {source: map, target: call}]
+";
+const PLACE: &str = r#"{"next": 2, "file": 77}"#;
+const REMOVE: &str = "name: child\ngraph: {nodes: [{id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}]}";
+
+impl Pair {
+    /// Starts a flow that reads a file, and answers with the first of several pages.
+    fn with_first_page(parent: &str, child: &str) -> Self {
+        let mut pair = Self::new(parent, child);
+        pair.caller.node_worker(2, 1, 9, &[]);
+        pair.called.node_worker(2, 1, 9, &[]);
+        pair.caller.start(pair.parent, json!(1));
+        let first = pair.caller.take().task;
+        pair.caller.served(first, page(&[1], PLACE));
+        pair
+    }
+
+    /// Completes the step that removes a file. Returns the files that it had to keep.
+    fn remove(&mut self) -> Vec<u64> {
+        self.exchange();
+        let grant = self.called.take();
+        self.called.succeed(grant.task, &[]);
+        self.exchange();
+        grant.served.expect("a task for a node").unread_files
+    }
+
+    fn read_last_page(&mut self) {
+        let last = self.caller.take().task;
+        self.caller.succeed(last, &[json!(2)]);
+    }
+}
+
+#[test]
+fn only_the_call_for_the_last_page_may_remove_the_file() {
+    let mut pair = Pair::with_first_page(IMPORT, REMOVE);
+    assert_eq!(pair.remove(), [77]);
+    pair.read_last_page();
+    assert!(pair.remove().is_empty());
+}
+
+#[test]
+fn last_page_may_remove_the_file_after_a_redrive_of_the_first_one() {
+    let checked = IMPORT.replace(
+        "target: map}",
+        "target: map, config: {condition: '1 / $ > 0'}}",
+    );
+    let mut pair = Pair::new(&checked, REMOVE);
+    pair.caller.node_worker(2, 1, 9, &[]);
+    pair.called.node_worker(2, 1, 9, &[]);
+    let id = pair.caller.start(pair.parent, json!(1));
+    let first = pair.caller.take().task;
+    let mut broken = page(&[], PLACE);
+    if let ServedOutcome::Page { messages, .. } = &mut broken {
+        messages.push(output(json!("text")));
+    }
+    pair.caller.served(first, broken);
+    assert_eq!(pair.caller.state(id), ExecutionState::Failed);
+    pair.caller.redrive(id, "again");
+    let again = pair.caller.take().task;
+    pair.caller.served(again, page(&[1], PLACE));
+    assert_eq!(pair.remove(), [77]);
+    pair.read_last_page();
+    assert!(pair.remove().is_empty());
+}
+
+#[test]
+fn call_after_a_join_may_remove_the_file() {
+    let joined = IMPORT.replace("{flow: child}", "{flow: child}, join: all");
+    let mut pair = Pair::with_first_page(&joined, REMOVE);
+    pair.read_last_page();
+    assert!(pair.remove().is_empty());
+}
+
+#[test]
+fn file_stays_unread_for_the_flows_that_the_called_one_calls() {
+    let between = calling("flow: inner", "").replace("parent", "child");
+    let mut pair = Pair::with_first_page(IMPORT, &between);
+    let inner = pair.called.arm(REMOVE);
+    pair.names.insert("inner", inner);
+    assert_eq!(pair.remove(), [77]);
+}
