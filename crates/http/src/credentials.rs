@@ -210,17 +210,16 @@ impl Credentials {
         ];
         let hidden = format!("{name}=***");
         for header in headers.values_mut() {
-            let Ok(text) = header.to_str() else {
-                continue;
-            };
+            // Flows can also read a header with bytes beyond ASCII.
+            let text = String::from_utf8_lossy(header.as_bytes());
             if !repeated.iter().any(|pair| text.contains(pair.as_str())) {
                 continue;
             }
             let text = text
                 .replace(&repeated[0], &hidden)
                 .replace(&repeated[1], &hidden);
-            *header =
-                HeaderValue::from_str(&text).unwrap_or_else(|_| HeaderValue::from_static("***"));
+            *header = HeaderValue::from_bytes(text.as_bytes())
+                .unwrap_or_else(|_| HeaderValue::from_static("***"));
         }
     }
 }

@@ -113,3 +113,20 @@ fn cookies_that_overlap_are_both_hidden() {
     };
     assert_eq!(cookies.hide(b"<0123456789abcdef>"), Some(b"<***>".to_vec()));
 }
+
+#[test]
+fn key_of_the_query_is_hidden_in_headers_beyond_ascii() {
+    let credentials = Credentials::Query {
+        name: "key".into(),
+        value: "sesame".into(),
+    };
+    for (sent, kept) in [
+        ("/köln?key=sesame".as_bytes(), "/köln?key=***"),
+        (b"/k\xf6ln?key=sesame", "/k\u{fffd}ln?key=***"),
+    ] {
+        let mut headers = HeaderMap::new();
+        headers.insert("link", HeaderValue::from_bytes(sent).expect("a header"));
+        credentials.hide_in(&mut headers);
+        assert_eq!(headers["link"].as_bytes(), kept.as_bytes());
+    }
+}
