@@ -125,7 +125,8 @@ async fn session(
 fn cookies(answer: &Answer) -> Zeroizing<String> {
     let set = answer.headers.get_all("set-cookie").iter();
     let pairs = set.filter_map(|value| {
-        let pair = value.to_str().ok()?.split(';').next()?.trim();
+        let pair = value.as_bytes().split(|byte| *byte == b';').next()?;
+        let pair = str::from_utf8(pair.trim_ascii()).ok()?;
         // An empty value deletes the cookie.
         let (name, value) = pair.split_once('=')?;
         (!name.is_empty() && !value.is_empty()).then_some(pair)
@@ -193,6 +194,21 @@ mod tests {
             let asked = unclear(String::new(), Some(&mut count));
             assert_eq!(matches!(asked, Asked::Later(..)), is_repeated);
         }
+    }
+
+    #[test]
+    fn cookies_may_have_characters_beyond_ascii() {
+        let mut headers = HeaderMap::new();
+        for cookie in [
+            "user=Jörg; Secure".as_bytes(),
+            b"id=7; Path=/k\xf6ln",
+            b"old=",
+        ] {
+            headers.append("set-cookie", cookie.try_into().expect("a header"));
+        }
+        let url = Url::parse("https://example.com/login").expect("a URL");
+        let answer = Answer::relayed(200, headers, Bytes::new(), url, false);
+        assert_eq!(*cookies(&answer), "user=Jörg; id=7");
     }
 
     #[tokio::test(start_paused = true)]
