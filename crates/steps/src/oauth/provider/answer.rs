@@ -16,10 +16,15 @@ use crate::oauth::held::Held;
 
 /// The errors of OAuth that pass by themselves.
 const TEMPORARY: [&str; 2] = ["temporarily_unavailable", "server_error"];
+/// Stands for a body that is a web page.
+const PAGE: &str = "<html>";
 
 /// Reads an answer. `secrets` are those of the request.
 pub(super) fn read(request: &Request, answer: Answer, secrets: &[&str]) -> Asked {
-    let mut body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let mut body = serde_json::from_slice(&answer.body).unwrap_or_else(|_| {
+        let is_page = answer.body.trim_ascii_start().starts_with(b"<");
+        if is_page { PAGE.into() } else { Value::Null }
+    });
     hide(&mut body, secrets);
     match meaning(answer.status, &body) {
         Asked::Later(problem, _) => Asked::Later(problem, pause(request, answer)),
@@ -81,9 +86,9 @@ fn meaning(status: u16, body: &Value) -> Asked {
     };
     let problem = problem(status, code, description);
     let is_temporary = TEMPORARY.contains(&code) || matches!(status, 408 | 425 | 429 | 500..=599);
-    // A gateway in front of the provider may answer 403, or 200 or 400 with a page, for a while. Only the provider itself names
-    // an error.
-    let is_refused = !code.is_empty() || status == 401 || (status == 400 && !body.is_null());
+    // A gateway in front of the provider may answer with any status for a while, and with a page or JSON of its own. Only the
+    // provider names an error. A refusal needs a person, so doubtful answers count as temporary.
+    let is_refused = !code.is_empty() || (status == 401 && body != PAGE);
     if is_refused && !is_temporary {
         Asked::Refused(problem)
     } else {

@@ -43,6 +43,8 @@ fn provider_is_asked_again_when_its_error_passes_by_itself() {
         // A gateway answers these, not the provider.
         (200, json!(null)),
         (400, json!(null)),
+        (400, json!({ "message": "bad request" })),
+        (401, json!(PAGE)),
         (403, json!(null)),
         (404, json!({ "message": "no route" })),
     ] {
