@@ -630,7 +630,7 @@ impl<S: Site> Attempt<'_, S> {
         // A `GET` has no other purpose than its answer, and the next step would take this one for an answer without items.
         let is_read = request.method == Method::GET && status == 200;
         if omitted.is_broken_json && is_read && compiled.plan.returns_answer() {
-            let reason = "its type is JSON, but it is invalid or incomplete, or is not UTF-8";
+            let reason = "its type is JSON, but it is invalid or incomplete, or is not UTF-8, or has a compression other than gzip";
             return Err(unreadable(&request, answer, &authentication, reason));
         }
         let from = answer.url.clone();

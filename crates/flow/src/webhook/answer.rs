@@ -24,6 +24,8 @@ const LINES: [&str; 6] = [
 ];
 /// Types of texts that do not begin with `text/`.
 const TEXTS: [&str; 3] = ["javascript", "x-javascript", "ecmascript"];
+/// Compressions that Tidemill neither asks for nor reads.
+const UNREAD_CODINGS: [&str; 3] = ["br", "zstd", "compress"];
 
 /// The content of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,14 +55,23 @@ pub fn read_answer(headers: &Headers, body: &Bytes) -> AnswerContent {
     let has_lines = LINES.contains(&subtype);
     // Some servers name something here that is no compression, such as `utf-8`.
     let plain = headers.without(&["content-encoding"]);
-    if !has_lines && let Ok(Content::Data(found)) = content(&plain, body) {
+    // In a character set such as Latin-1, all bytes are a text.
+    let is_packed = is_packed(headers, body);
+    if !has_lines
+        && !is_packed
+        && let Ok(Content::Data(found)) = content(&plain, body)
+    {
         return data(found);
     }
     let content_type = headers.get("content-type").unwrap_or_default();
     let (kind, declared) = kind_of(content_type).unwrap_or((Kind::Other, None));
     let is_known = kind != Kind::Other || has_lines;
     let is_text = is_known || family.is_empty() || family == "text" || TEXTS.contains(&subtype);
-    let texts = texts(body, declared);
+    let texts = if is_packed {
+        Vec::new()
+    } else {
+        texts(body, declared)
+    };
     for text in &texts {
         let text = text.trim_ascii();
         let found = if has_lines { None } else { json(text) };
@@ -75,9 +86,8 @@ pub fn read_answer(headers: &Headers, body: &Bytes) -> AnswerContent {
         };
     }
     // Only files have the byte 0, such as compressed ones.
-    let is_broken_json = (kind == Kind::Json || has_lines)
-        && !body.contains(&0)
-        && body.iter().any(|byte| b"{[<".contains(byte));
+    let is_cut = !body.contains(&0) && body.iter().any(|byte| b"{[<".contains(byte));
+    let is_broken_json = (kind == Kind::Json || has_lines) && (is_cut || is_packed);
     match texts.last() {
         Some(text) if is_text => AnswerContent {
             data: to_json(&Value::from(String::from_utf8_lossy(text).as_ref())),
@@ -90,6 +100,20 @@ pub fn read_answer(headers: &Headers, body: &Bytes) -> AnswerContent {
             is_broken_json,
         },
     }
+}
+
+/// Returns whether a body is still compressed. A proxy may have unpacked it and left the header.
+fn is_packed(headers: &Headers, body: &[u8]) -> bool {
+    let mut codings = headers
+        .get("content-encoding")
+        .unwrap_or_default()
+        .split(',');
+    let is_unread = |coding: &str| {
+        UNREAD_CODINGS
+            .iter()
+            .any(|known| coding.trim().eq_ignore_ascii_case(known))
+    };
+    codings.any(is_unread) && str::from_utf8(body).is_err()
 }
 
 /// Returns the body in UTF-8, as it may be meant. JSON is UTF-8 whatever the header says, if it can be read like this.
@@ -267,6 +291,30 @@ mod tests {
                 read(kind, body),
                 (data.to_owned(), is_attached),
                 "{kind}: {text}"
+            );
+        }
+    }
+
+    #[test]
+    fn answer_with_another_compression_is_no_text() {
+        for (kind, is_broken_json) in [
+            ("text/plain; charset=latin1", false),
+            ("application/json; charset=latin1", true),
+        ] {
+            let headers = Headers::from_iter([("content-type", kind), ("content-encoding", "BR")]);
+            let packed = read_answer(&headers, &Bytes::from_static(b"\x1b\x2e\xf8\x8d\x94"));
+            let data = Bytes::from_static(NO_DATA);
+            assert_eq!(
+                packed,
+                AnswerContent {
+                    data,
+                    is_attached: true,
+                    is_broken_json
+                }
+            );
+            assert_eq!(
+                read_answer(&headers, &Bytes::from_static(b"[1]")).data,
+                "[1]"
             );
         }
     }
