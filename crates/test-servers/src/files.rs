@@ -39,6 +39,12 @@ impl Sshd {
     /// Starts a server with a host key of this type, and with these arguments for its `internal-sftp`.
     #[must_use]
     pub fn start_with(host_key_type: &str, sftp_arguments: &str) -> Self {
+        Self::start_configured(host_key_type, sftp_arguments, "")
+    }
+
+    /// Like [`start_with`](Self::start_with), with one more line for `sshd_config`.
+    #[must_use]
+    pub fn start_configured(host_key_type: &str, sftp_arguments: &str, option: &str) -> Self {
         assert!(
             Path::new(SSHD).exists(),
             "install the package openssh-server"
@@ -56,7 +62,7 @@ impl Sshd {
             let (path, config) = (home.path().display(), home.path().join("config"));
             let text = format!(
                 "ListenAddress 127.0.0.1:{port}\nHostKey {path}/host\nAuthorizedKeysFile {path}/user.pub\n\
-                 PidFile none\nStrictModes no\nUsePAM no\nSubsystem sftp internal-sftp {sftp_arguments}\n"
+                 PidFile none\nStrictModes no\nUsePAM no\nSubsystem sftp internal-sftp {sftp_arguments}\n{option}\n"
             );
             fs::write(&config, text).expect("a configuration");
             if let Some((running, _)) = Running::start(

@@ -8,6 +8,7 @@ use std::{
 use russh::{
     AlgorithmKind, ChannelMsg, ChannelStream,
     client::{self, Config, Handle, Msg},
+    kex,
     keys::{self, Algorithm, HashAlg, PrivateKeyWithHashAlg, PublicKeyOrCertificate},
 };
 use secrecy::{ExposeSecret, SecretString};
@@ -51,6 +52,13 @@ impl Ssh {
         let mut config = Config::default();
         // A hostile server could otherwise open many channels.
         config.max_channels = 1;
+        // Servers in FIPS mode have no Curve25519.
+        let nist = [
+            kex::ECDH_SHA2_NISTP256,
+            kex::ECDH_SHA2_NISTP384,
+            kex::ECDH_SHA2_NISTP521,
+        ];
+        config.preferred.kex.to_mut().extend(nist);
         let connected = client::connect_stream(
             Arc::new(config),
             socket,

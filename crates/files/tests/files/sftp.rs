@@ -140,6 +140,20 @@ async fn sftp_needs_the_right_host_key_login_and_address() {
 }
 
 #[tokio::test]
+async fn sftp_reaches_servers_without_curve25519() {
+    for exchange in [
+        "ecdh-sha2-nistp256",
+        "ecdh-sha2-nistp384",
+        "ecdh-sha2-nistp521",
+    ] {
+        let server = Sshd::start_configured("ecdsa", "", &format!("KexAlgorithms {exchange}"));
+        let rig = connect(&server, "ecdsa", server.port).await;
+        let tested = rig.files.test(&rig.endpoint).await;
+        assert!(tested.is_ok(), "{exchange}: {tested:?}");
+    }
+}
+
+#[tokio::test]
 async fn sftp_explains_why_rsa_is_missing() {
     for (host, user) in [("rsa", "ed25519"), ("ed25519", "rsa")] {
         let server = Sshd::start_with(host, "");
