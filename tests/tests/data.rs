@@ -489,3 +489,42 @@ graph:
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_pause_does_not_undo_a_resume() -> Result<()> {
+    let cluster = start(1).await?;
+    let cli = cluster.cli();
+    apply(
+        &cli,
+        "{name: erp, connection: {baseUrl: 'https://erp.example'}}",
+    )
+    .await?;
+    let pause = [
+        "connection",
+        "pause",
+        "erp",
+        "--for",
+        "1h",
+        "--request-id",
+        "a",
+    ];
+    let first = cli.json(&pause).await?;
+    let again = cli.run(&pause).await?;
+    ensure!(again.stderr.contains("--until"), "{again}");
+    let end = first["until"].as_str().context("an end")?;
+    for was_paused in [true, false] {
+        cli.json(&[
+            "connection",
+            "pause",
+            "erp",
+            "--until",
+            end,
+            "--request-id",
+            "b",
+        ])
+        .await?;
+        let resumed = cli.json(&["connection", "resume", "erp"]).await?;
+        assert_eq!(resumed["changed"], was_paused);
+    }
+    Ok(())
+}

@@ -2,10 +2,11 @@
 
 use clap::Args;
 use serde_json::json;
+use tidemill_flow::schedule::instant_ms;
 use tidemill_node::clock;
 use tidemill_proto::convert::timestamp;
 use tidemill_sdk::api::{self, ApplyResourceRequest, DeleteResourceRequest, Resource};
-use tidemill_types::duration::FlowDuration;
+use tidemill_types::{Timestamp, duration::FlowDuration};
 
 use super::Named;
 use crate::{
@@ -15,6 +16,9 @@ use crate::{
 
 /// The kind of pauses among the resources.
 pub const KIND: &str = "pause";
+
+const REQUEST_ID_REUSED: &str = "TM0103";
+const USE_UNTIL: &str = "with --for, each call has another end: see the pause with `tidemill connection list`, and use --until in scripts";
 
 /// Let the steps of a connection wait, because the other system is down. None of them fails or uses up an attempt.
 ///
@@ -29,8 +33,15 @@ pub struct Pause {
     /// Name of the connection.
     name: String,
     /// After this time, the steps continue by themselves; at most 30d.
-    #[arg(long = "for", value_name = "DURATION")]
-    time: FlowDuration,
+    #[arg(
+        long = "for",
+        value_name = "DURATION",
+        required_unless_present = "until"
+    )]
+    time: Option<FlowDuration>,
+    /// Instead of --for: the end of the pause, such as 2027-03-27T06:00:00Z. Only this form can be repeated with --request-id.
+    #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "time")]
+    until: Option<Timestamp>,
     /// Reason for the pause; `connection list` shows it.
     #[arg(
         long,
@@ -46,7 +57,8 @@ pub struct Pause {
 impl Pause {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let name = context.resource_name(KIND, self.name);
-        let end = clock::now().plus_millis(self.time.ms);
+        let after = || clock::now().plus_millis(self.time.map_or(0, |time| time.ms));
+        let end = self.until.unwrap_or_else(after);
         let pause = api::Pause {
             until: Some(timestamp(end)),
             reason: self.reason,
@@ -65,11 +77,17 @@ impl Pause {
             request_id: self.request.request_id,
             ..ApplyResourceRequest::default()
         };
-        context.send(request).await?;
+        let sent = context.client().await?.send(request).await;
+        sent.map_err(|error| Failure::hinted(error, REQUEST_ID_REUSED, USE_UNTIL))?;
         context
             .output
             .answer(json!({ "name": name, "until": end.to_string() }), text)
     }
+}
+
+fn moment(text: &str) -> Result<Timestamp, &'static str> {
+    let ms = instant_ms(text).map_err(|_| "must be a moment such as 2027-03-27T06:00:00Z")?;
+    Ok(Timestamp::from_millis(ms))
 }
 
 pub async fn resume(context: &Context, Named { name }: Named) -> Result<(), Failure> {
