@@ -197,6 +197,13 @@ impl Push {
             ("missing settings", missing.join(", ").into()),
         ];
         context.output.line(details(&lines, context.output.color))?;
+        if self.no_start && flow.active_version != version {
+            // The status above is that of another version.
+            let name = shell_word(&flow.name);
+            context.output.note(format!(
+                "Version {version} does not run yet. Start it with: tidemill flow start {name} --flow-version {version}"
+            ));
+        }
         if let Some(first) = missing.first() {
             let (name, first) = (shell_word(&flow.name), shell_word(first));
             let command = format!("tidemill code settings {name} {first}=VALUE");
