@@ -113,7 +113,7 @@ impl Catalog {
     ) -> Result<bool, DecideError> {
         let flow = found.flow;
         self.require_not_archived(flow, &found.row, rows)?;
-        let is_running = matches!(row.status, FlowStatus::Starting | FlowStatus::Active);
+        let is_running = row.status.is_running();
         if is_running
             && version == row.version
             && !self.version_would_see_more(scope, flow, row, rows)?
@@ -239,7 +239,7 @@ impl Catalog {
         let mut row = self.deployment(id, rows)?;
         note_active(&mut row);
         let version = row.version;
-        let is_running = matches!(row.status, FlowStatus::Starting | FlowStatus::Active);
+        let is_running = row.status.is_running();
         // Executions go on when their flow is stopped, so somebody may want to cancel them later. The home partition only
         // listens to a new activation.
         let cancels_later =
@@ -341,7 +341,7 @@ impl Catalog {
                     return catalog.transition(id, &mut row, kind::FLOW_STOPPED, SYSTEM, "");
                 };
                 (row.activation, row.reason) = (activation, CHANGED.into());
-                if matches!(row.status, FlowStatus::Starting | FlowStatus::Active) {
+                if row.status.is_running() {
                     // The workers may not have reconnected yet.
                     (row.status, row.without_workers) = (FlowStatus::Starting, true);
                     catalog.transition(id, &mut row, kind::FLOW_STARTING, SYSTEM, "");

@@ -10,10 +10,7 @@ use tidemill_flow::{
 };
 use tidemill_rows::{
     Hash,
-    table::{
-        DeploymentRow, FlowRow, FlowStatus, FlowVersionRow, flow_version_by_hash_key,
-        flow_version_key,
-    },
+    table::{DeploymentRow, FlowRow, FlowVersionRow, flow_version_by_hash_key, flow_version_key},
 };
 use tidemill_types::{
     FlowId, Scope,
@@ -309,7 +306,7 @@ pub fn push_base(deployment: &DeploymentRow, settings_revision: u64) -> PushBase
     PushBase {
         activation: deployment.activation,
         settings_revision,
-        is_running: matches!(deployment.status, FlowStatus::Starting | FlowStatus::Active),
+        is_running: deployment.status.is_running(),
     }
 }
 

@@ -25,6 +25,14 @@ stored_enum! {
     }
 }
 
+impl FlowStatus {
+    /// Returns whether the flow is active, or on its way there.
+    #[must_use]
+    pub const fn is_running(self) -> bool {
+        matches!(self, Self::Starting | Self::Active)
+    }
+}
+
 stored! {
     /// A flow. The draft has a row of its own, because it may be large.
     pub struct FlowRow {

@@ -14,7 +14,7 @@ use tidemill_rows::{
     key::{self, Table},
     table::{
         BackfillRow, BackfillState, CallId, CallMessage, ConnectionTokenRow, DeploymentRow,
-        FlowStatus, FlowVersionRow, ScheduleControlRow, ScheduleRow, flow_of_key, flow_version_key,
+        FlowVersionRow, ScheduleControlRow, ScheduleRow, flow_of_key, flow_version_key,
         reference_of_key, resource_of_key, schedule_control_key, tracked_revisions_key,
     },
 };
@@ -62,7 +62,7 @@ fn scheduled_in(catalog: &StateStore, partition: PartitionId) -> anyhow::Result<
         let flow = flow_of_key(&key).filter(|flow| flow.partition() == partition)?;
         // A flow with a damaged row does not start.
         let row = DeploymentRow::from_bytes(value).ok()?;
-        if !matches!(row.status, FlowStatus::Starting | FlowStatus::Active) {
+        if !row.status.is_running() {
             return None;
         }
         let version = catalog
@@ -208,7 +208,7 @@ mod tests {
         let started = DeploymentRow {
             flow: flow(3),
             version: 1,
-            status: FlowStatus::Active,
+            status: tidemill_rows::table::FlowStatus::Active,
             ..DeploymentRow::default()
         };
         let document =

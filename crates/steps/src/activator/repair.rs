@@ -169,7 +169,7 @@ enum Home {
 /// Compares the rows of a flow. `owners` is the revision of its owners in the catalog.
 fn compare(deployment: &DeploymentRow, armed: Option<&ArmedFlowRow>, owners: u64) -> Home {
     let status = deployment.status;
-    let is_active = matches!(status, FlowStatus::Starting | FlowStatus::Active);
+    let is_active = status.is_running();
     let is_changing = matches!(status, FlowStatus::Starting | FlowStatus::Stopping);
     let Some(armed) = armed else {
         return if is_changing {
