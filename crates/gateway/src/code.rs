@@ -172,21 +172,21 @@ async fn push(
         notes.push("The draft of this flow loses the comments in its YAML.".to_owned());
     }
     let settings = rows.resource(&CodeSettings::default().into(), &flow.name)?;
-    let found = rows.flow_in(&id)?;
-    let mut deployments = rows.deployments(found.flow, &found.row)?.into_iter();
-    let deployment = deployments.find(|(id, _)| Some(*id) == found.deployment_id());
-    let deployment = deployment.map(|(_, row)| row).unwrap_or_default();
-    let base = push_base(
-        &deployment,
-        settings.as_ref().map_or(0, |found| found.revision),
-    );
+    let mut base = None;
+    if request.check_only {
+        let found = rows.flow_in(&id)?;
+        let mut deployments = rows.deployments(found.flow, &found.row)?.into_iter();
+        let deployment = deployments.find(|(id, _)| Some(*id) == found.deployment_id());
+        let revision = settings.as_ref().map_or(0, |found| found.revision);
+        base = Some(push_base(&deployment.unwrap_or_default().1, revision));
+    }
     let settings = settings.and_then(|found| CodeSettings::of(found.spec.as_ref()?).cloned());
     Ok(PushCodeResponse {
         flow: Some(flow),
         version: reply.version,
         settings: settings.unwrap_or_default().settings,
         notes,
-        base: Some(base),
+        base,
         ..PushCodeResponse::default()
     })
 }
