@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidemill_flow::{
-    Builtin, NodeIndex, PlanNode,
+    Builtin, Join, NodeIndex, PlanNode,
     python::{COMPONENT, FUNCTION},
 };
 use tidemill_rows::{
@@ -73,7 +73,11 @@ impl Partition {
         let from = inputs.first().map_or(0, |input| input.from_step);
         let Source { list, unread_file } = source;
         let begins_list = list == 0 && has_order(execution.node(node.0));
+        // Each page moves the same file. With another time in the name of its target, a later step would miss both files.
+        let own = execution.node(node.0);
+        let runs_for_each_page = own.is_held_removal() && own.join == Join::Each;
         let row = Box::new(StepRow {
+            first_page_at: runs_for_each_page.then_some(execution.row.started_at),
             list: if begins_list { step.step + 1 } else { list },
             unread_file,
             node: node.0,

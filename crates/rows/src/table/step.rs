@@ -191,6 +191,7 @@ stored! {
         /// Number of messages that the step has sent along edges, with its errors. 0 below level 20.
         delivered: u32 = 56,
         /// For a further page: when the step of the first one was created. `None` below level 25.
+        /// For a step that removes the file of a page: when its execution started.
         first_page_at: Option<Timestamp> = 57,
         /// The list whose pages must keep their order, if the step reads one or comes from one: the number of the step for
         /// its first page, plus 1. Otherwise 0.

@@ -397,6 +397,24 @@ fn removals_wait_for_the_steps_on_their_way_and_run_one_by_one() {
 }
 
 #[test]
+fn removals_of_all_pages_have_the_same_time() {
+    let (mut bench, _) = Bench::with_first_page("");
+    let second = bench.take_of("a", &["a", "store"]);
+    bench.succeed(second, &[json!(2)]);
+    for granted in [&["store", "store"][..], &["store"]] {
+        bench.advance(1_000);
+        let store = bench.take_of("store", granted);
+        bench.succeed(store, &[json!(1)]);
+    }
+    let [first, second] = [(); 2].map(|()| {
+        let grant = bench.take();
+        bench.succeed(grant.task, &[]);
+        grant.served.expect("a task for a node").created_at
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
 fn removal_waits_for_the_pages_of_an_attachment_wherever_it_comes_from() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(
