@@ -181,7 +181,7 @@ fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// Starts three nodes, which create a cluster together.
+/// Starts three nodes, which create a cluster together. Returns when any two of them can elect a leader.
 pub async fn cluster(partitions: u16, snapshot: SnapshotPolicy) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -193,6 +193,12 @@ pub async fn cluster(partitions: u16, snapshot: SnapshotPolicy) -> Vec<Node> {
         .map(|node| node.replica().bootstrap(&members, partitions));
     for made in futures::future::join_all(made).await {
         made.expect("bootstrap");
+    }
+    // At first, only one node knows the members of a partition. If a test stopped that one, the others could elect no leader.
+    for id in (0..=partitions).map(PartitionId) {
+        for node in &nodes {
+            applied(&node.group(id), 1).await;
+        }
     }
     nodes
 }
