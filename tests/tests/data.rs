@@ -463,22 +463,32 @@ graph:
   nodes:
     - {id: rows, componentId: table, function: read, connection: partner, fields: {path: '{% read %}', output: '{% $ %}'}}
     - {id: call, componentId: subflow, function: run, fields: {flow: tidy, data: {path: '{% remove %}'}}}
-  edges: [{source: rows, target: call}]";
+  edges: [{source: rows, target: call}]
+---
+name: attached
+graph:
+  nodes:
+    - {id: fetch, componentId: file, function: read, connection: partner, fields: {path: '{% read %}', output: '{% $ %}'}}
+    - {id: rows, componentId: table, function: read, fields: {format: csv, output: '{% $ %}'}}
+    - {id: call, componentId: subflow, function: run, fields: {flow: tidy, data: {path: '{% remove %}'}}}
+  edges: [{source: fetch, target: rows}, {source: rows, target: call}]";
     apply(&cli, flows).await?;
-    for (name, rows) in [("large.csv", 1_500), ("small.csv", 1), ("other.csv", 1)] {
-        std::fs::write(
-            partner.folder.join(name),
-            format!("a,b\n{}", "1,2\n".repeat(rows)),
-        )?;
-    }
-    for (read, remove, stays) in [
-        ("large.csv", "large.csv", true),
-        ("large.csv", "other.csv", false),
-        ("small.csv", "small.csv", false),
+    for (flow, read, remove, stays) in [
+        ("import", "large.csv", "large.csv", true),
+        ("import", "large.csv", "small.csv", false),
+        ("import", "small.csv", "small.csv", false),
+        ("attached", "large.csv", "large.csv", true),
+        ("attached", "large.csv", "small.csv", false),
     ] {
+        for (name, rows) in [("large.csv", 1_500), ("small.csv", 1)] {
+            std::fs::write(
+                partner.folder.join(name),
+                format!("a,b\n{}", "1,2\n".repeat(rows)),
+            )?;
+        }
         let data = json!({ "read": read, "remove": remove }).to_string();
         let ended = cli
-            .run(&["execution", "start", "import", "--data", &data, "--wait"])
+            .run(&["execution", "start", flow, "--data", &data, "--wait"])
             .await?;
         let newest = &cli.json(&["execution", "list", "tidy"]).await?[0];
         ensure!(

@@ -57,6 +57,8 @@ pub struct Call {
     pub key: String,
     /// Like `key`, but also the same if a repeated run gives the step another input, as after a restore. `None` if it is unknown.
     pub key_without_input: Option<String>,
+    /// The files whose pages the calling flows still read: hashes of their addresses, or the sizes of attachments, which have none.
+    pub unread_files: Vec<u64>,
     /// An earlier attempt of this step may have taken effect.
     pub may_have_run: bool,
     /// The author of the flow says that a repetition does no harm.

@@ -6,7 +6,7 @@
 use serde_json::Value;
 use tidemill_rows::Hash;
 
-/// The member of a place that has the [`file_id`] of the file whose next page it is.
+/// The member of a place that names the file whose next page it is: by its [`file_id`], or an attachment by its size.
 pub const UNREAD_FILE: &str = "file";
 
 /// Identifies a file, also if two connections reach it from different folders. Never 0.
@@ -18,7 +18,7 @@ pub fn file_id(base_url: &str, path: &str) -> u64 {
     u64::from_be_bytes(*first).max(1)
 }
 
-/// Returns the [`file_id`] in the place of a table's next page, or 0 if the table is an attachment.
+/// Returns the file in the place of a table's next page, or 0 if an older release has read the page.
 #[must_use]
 pub fn unread_file(place: &[u8]) -> u64 {
     let place: Value = serde_json::from_slice(place).unwrap_or_default();

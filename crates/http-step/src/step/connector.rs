@@ -37,9 +37,6 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// A connector ends its attempt itself when the time is over, and knows what has happened. It gets this much longer.
 const GRACE: Duration = Duration::from_secs(30);
 
-const BEING_READ: &str = "the file stays, because a calling flow has not read all of its pages: remove it in that flow, or call \
-                          this one after a `join: all`";
-
 /// An attempt that is ready to begin.
 struct Prepared<F> {
     plan: Arc<ConnectorPlan>,
@@ -98,8 +95,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         };
         let file = file_of(&call);
         let removes = component == Builtin::File && ["delete", "move"].contains(&&*call.function);
-        if removes && file.is_some_and(|file| step.served.unread_files.contains(&file)) {
-            return Err(fatal("FILE_BEING_READ", BEING_READ));
+        if removes && file.is_some_and(|file| call.unread_files.contains(&file)) {
+            return Err(error_row(Fault::being_read()));
         }
         let found = reach.found.as_deref();
         let connection = found.map(|found| S::connection(found).0);
@@ -283,6 +280,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             key: step.task.idempotency_key.clone(),
             key_without_input: (step.served.key_seed.first_chunk())
                 .map(|seed| format!("step_{:032x}", u128::from_be_bytes(*seed))),
+            unread_files: step.served.unread_files.clone(),
             may_have_run: was_lost || known != 0 || (plan.is_harmless() && step.task.attempt > 1),
             is_idempotent: plan.is_idempotent,
             timeout: Duration::from_millis(match step.served.timeout_ms {
@@ -403,10 +401,19 @@ fn unknown_because(reason: &str) -> Fault {
     ))
 }
 
-/// Identifies the file that the field `path` names.
+/// Identifies the file or the attachment of a step, as [`Call::unread_files`] does.
 fn file_of(call: &Call) -> Option<u64> {
-    let base = &call.endpoint.as_ref()?.url;
-    Some(file_id(base.as_str(), call.fields["path"].as_str()?))
+    if let Some(endpoint) = &call.endpoint {
+        return Some(file_id(
+            endpoint.url.as_str(),
+            call.fields["path"].as_str()?,
+        ));
+    }
+    let attachment = match call.fields["attachment"].as_str() {
+        Some(name) => call.attachments.get(name),
+        None => call.attachments.values().next(),
+    };
+    Some(attachment?.len() as u64)
 }
 
 fn has_table(call: &Call) -> bool {
