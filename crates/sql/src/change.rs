@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tidemill_connector::{Call, Fault, Reply, Verdict};
 use tidemill_types::limits::SQL_ROWS_MAX;
 
@@ -20,6 +20,10 @@ const ADVICE: &str = "Look into the database before you run the step again. With
 
 const RAN_NOTHING: &str =
     "Ran nothing: `idempotencyTable` has the result of an earlier attempt or execution";
+
+const INPUT_DIFFERS: &str = "this step has committed in an earlier run, with other input, and has changed nothing now. Other steps \
+                             may have run again, or not. If the flow clears a table and fills it, do not skip or redrive steps: \
+                             start it with a new request id. Otherwise, compare the table with its source, and skip the step";
 
 pub trait Change: Sync {
     /// Returns whether a second run leaves the same data.
@@ -247,7 +251,8 @@ impl<'a> Table<'a> {
             .await
             .map_err(|fault| self.unusable(fault))?;
         if let (true, Some(key)) = (rows.list.is_empty(), &self.key_without_input) {
-            return Err(self.input_differs(key));
+            let fault = fault::failed("SQL_INPUT_DIFFERS", INPUT_DIFFERS);
+            return Err(fault.with_details(json!({ "stepKey": key })));
         }
         let (row, bytes_max) = (rows.list.pop().unwrap_or_default(), self.call.bytes_max);
         let bytes = row["result"].as_str().map_or(0, str::len);
@@ -284,16 +289,6 @@ impl<'a> Table<'a> {
                 "it did not keep exactly one row for this step",
             ))),
         }
-    }
-
-    fn input_differs(&self, key: &Value) -> Fault {
-        let message = format!(
-            "this step has committed before, with other input. Nothing was changed now, because rows could be lost or doubled. \
-             To keep the earlier result, skip the step. To run all steps again, start the flow with a new request id. To run \
-             only this one, delete the row with the step_key {key} from {}, and redrive it",
-            self.name
-        );
-        fault::failed("SQL_INPUT_DIFFERS", message)
     }
 
     fn unusable(&self, fault: Fault) -> Fault {

@@ -72,10 +72,11 @@ pub async fn step_that_has_committed_does_not_run_with_other_input(db: &Database
     for node in ["clear", "fill"] {
         assert!(db.run(&step(node, 1)).await.unwrap().remark.is_some());
         let other = db.run(&step(node, 2)).await;
-        assert_failed(other, "SQL_INPUT_DIFFERS", &format!("step_key \"{node}\""));
+        assert_eq!(other.as_ref().unwrap_err().details["stepKey"], node);
+        assert_failed(other, "SQL_INPUT_DIFFERS", "a new request id");
     }
     assert_eq!(db.sql("SELECT SUM(n) FROM stock"), "1");
-    // The way out that the error names.
+    // The guide names this way to run a single step again.
     db.sql("DELETE FROM tidemill_steps WHERE step_key = 'fill'");
     assert_eq!(db.run(&step("fill", 2)).await.unwrap().remark, None);
     for input in [10, 20] {
