@@ -538,3 +538,28 @@ async fn repeated_pause_does_not_undo_a_resume() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn place_of_a_renamed_node_is_shown_before_and_after_its_start() -> Result<()> {
+    let cluster = start(1).await?;
+    let cli = cluster.cli();
+    apply(
+        &cli,
+        &json!({ "name": "db", "connection": database("postgres://db.example/shop") }).to_string(),
+    )
+    .await?;
+    let flow = "name: copy
+graph: {nodes: [{id: rows, componentId: sql, function: query, connection: db, fields: {sql: SELECT 1, new: {by: [id], from: start}}}]}";
+    apply(&cli, flow).await?;
+    cli.json(&["flow", "place", "copy", "--node", "rows", "--set", "7"])
+        .await?;
+    let renamed = flow.replace("id: rows", "id: orders");
+    for arguments in [&["apply", "-f", "-"][..], &["apply", "-f", "-", "--start"]] {
+        cli.run_with_input(arguments, &renamed).await?.success()?;
+        let shown = cli
+            .json(&["flow", "place", "copy", "--node", "orders"])
+            .await?;
+        assert_eq!(shown["place"], 7, "{arguments:?}");
+    }
+    Ok(())
+}

@@ -196,7 +196,11 @@ async fn missing_settings(caller: &Caller, flow: &Flow, document: &FlowDocument)
     ))
 }
 
-async fn document(caller: &Caller, flow: &Flow, version: u32) -> Result<FlowDocument, Status> {
+pub(super) async fn document(
+    caller: &Caller,
+    flow: &Flow,
+    version: u32,
+) -> Result<FlowDocument, Status> {
     let request = GetFlowVersionRequest {
         flow: flow.name.clone(),
         version,

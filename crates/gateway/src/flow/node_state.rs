@@ -5,13 +5,18 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply, SetPlace},
 };
+use tidemill_flow::{parse_value, renamed_nodes};
 use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
+    route::Origin,
     rows::stored,
 };
 use tidemill_proto::{
     convert::timestamp,
-    v1::{GetNodeStateRequest, GetNodeStateResponse, SetPlaceRequest, SetPlaceResponse},
+    v1::{
+        GetFlowRequest, GetNodeStateRequest, GetNodeStateResponse, SetPlaceRequest,
+        SetPlaceResponse,
+    },
 };
 use tidemill_rows::table::{NodeStateRow, PlanVersionRow, node_state_key, plan_version_key};
 use tidemill_types::{
@@ -20,8 +25,8 @@ use tidemill_types::{
     limits::{FLOW_NODE_ID_CHARS_MAX, NODE_STATE_BYTES_MAX},
 };
 
-use super::{HomeFlow, find_home};
-use crate::{Call, Caller, Found, Leader};
+use super::{HomeFlow, deploy::document, find_home};
+use crate::{Call, Caller, Found, Leader, answer};
 
 impl Call for GetNodeStateRequest {
     type Decider = Partition;
@@ -29,6 +34,11 @@ impl Call for GetNodeStateRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::text("node", &self.node, FLOW_NODE_ID_CHARS_MAX)?;
+        if caller.origin == Origin::Client
+            && let Some(former) = Box::pin(former_id(caller, &self.flow, &self.node)).await
+        {
+            self.node = former;
+        }
         // Asks the catalog, because the home partition does not know flows that were never started.
         find_home(caller, &mut self.flow, true).await
     }
@@ -56,6 +66,20 @@ impl Call for GetNodeStateRequest {
         });
         Ok(response.unwrap_or_default())
     }
+}
+
+/// Returns the id that a node has in the version that ran last, if the draft has renamed it. Its state will follow at the next start.
+async fn former_id(caller: &Caller, flow: &str, node: &str) -> Option<String> {
+    let flow = flow.to_owned();
+    let flow = answer(caller, GetFlowRequest { flow }).await.ok()?.flow?;
+    let version = Some(flow.last_active_version).filter(|version| *version != 0)?;
+    let last = document(caller, &flow, version).await.ok()?;
+    let find = || {
+        let draft = serde_json::from_str(&flow.document).ok();
+        let draft = draft.and_then(|draft| parse_value(&draft).ok());
+        Ok(draft.and_then(|draft| Some((*renamed_nodes(&last, &draft).get(node)?).to_owned())))
+    };
+    caller.compute(find).await.ok()?
 }
 
 impl Call for SetPlaceRequest {
