@@ -319,7 +319,7 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
         };
         if let Some((from, to)) = replaced(old, &after).zip(replaced(new, &before)) {
             notes.push(format!(
-                "{to} does not {loss} of {from}: see `tidemill {command}`"
+                "{to} does not {loss} of {from}: first deploy a version that changes only the id, or see `tidemill {command}`"
             ));
         }
     }
