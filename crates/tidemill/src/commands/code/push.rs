@@ -72,7 +72,7 @@ pub struct Push {
     /// Run the code at the agent of this connection. Later pushes keep the place; '' lets the nodes run the code again.
     #[arg(long, value_name = "NAME")]
     connection: Option<String>,
-    /// Publish the code, but do not start it.
+    /// Publish the code, but do not start it. --settings apply at once, also to the version that runs.
     #[arg(long)]
     no_start: bool,
 }
@@ -203,6 +203,12 @@ impl Push {
             context.output.note(format!(
                 "Version {version} does not run yet. Start it with: tidemill flow start {name} --flow-version {version}"
             ));
+            if !settings.is_empty() && flow.active_version != 0 {
+                let running = flow.active_version;
+                context.output.note(format!(
+                    "The settings apply already, also to version {running}."
+                ));
+            }
         }
         if let Some(first) = missing.first() {
             let (name, first) = (shell_word(&flow.name), shell_word(first));
