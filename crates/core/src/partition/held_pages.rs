@@ -150,12 +150,15 @@ impl Partition {
         let Some(node) = dead.filter(|_| !self.is_redriving(id.execution)) else {
             return self.hold_page(id);
         };
-        let what = match held.is_held_removal() {
-            true => "the file stays, because a page",
-            false => "this page was not read, because an earlier one",
+        let (what, loss) = match held.is_held_removal() {
+            true => (
+                "the file stays, because a page",
+                ", which removes the file although rows are missing",
+            ),
+            false => ("this page was not read, because an earlier one", ""),
         };
         let reason = format!(
-            "{what} has failed at the node {:?}: redrive both, or skip that step and redrive this one",
+            "{what} has failed at the node {:?}: redrive both, or skip that step and redrive this one{loss}",
             execution.node(node).id
         );
         self.writes.delete(queue_key(id));
