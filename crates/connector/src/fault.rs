@@ -84,13 +84,6 @@ impl Fault {
         Err(Self::new(Verdict::Failed, "FILE_REPLACED", message))
     }
 
-    /// Returns the fault of a step that would remove one of [`Call::unread_files`](crate::Call::unread_files).
-    #[must_use]
-    pub fn being_read() -> Self {
-        let message = "the file stays, because a calling flow has not read all of its pages: remove it in the flow that reads it";
-        Self::new(Verdict::Failed, "FILE_BEING_READ", message)
-    }
-
     #[must_use]
     pub fn with_details(self, details: Value) -> Self {
         Self { details, ..self }

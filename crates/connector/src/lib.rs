@@ -6,6 +6,7 @@
 
 mod endpoint;
 mod fault;
+mod unread;
 
 use std::{
     collections::BTreeMap,
@@ -21,6 +22,7 @@ use tidemill_types::{FlowId, Timestamp, sharing::Tier};
 pub use self::{
     endpoint::{Endpoint, Login},
     fault::{Fault, Verdict},
+    unread::file_id,
 };
 
 /// Runs the functions of one component. One value serves all steps of a node or of an agent.
@@ -57,7 +59,7 @@ pub struct Call {
     pub key: String,
     /// Like `key`, but also the same if a repeated run gives the step another input, as after a restore. `None` if it is unknown.
     pub key_without_input: Option<String>,
-    /// The files whose pages the calling flows still read: hashes of their addresses, or the sizes of attachments, which have none.
+    /// The [`file_id`] of each file that a calling flow has not read to its end.
     pub unread_files: Vec<u64>,
     /// An earlier attempt of this step may have taken effect.
     pub may_have_run: bool,
@@ -108,6 +110,8 @@ pub struct Reply {
     pub attachments: BTreeMap<String, Bytes>,
     /// Set if there are more pages. The step stores it with the messages of this page, and calls again.
     pub next: Option<Value>,
+    /// The [`file_id`] of the file that this page is from.
+    pub file: Option<u64>,
     /// Set if the place of `new` has moved. It is stored in the same batch as the messages, for all later executions.
     pub place: Option<Value>,
     /// What a person who looks at the step must know. It is not part of the messages, on which later idempotency keys depend.

@@ -158,9 +158,7 @@ async fn find_source(
 ) -> Result<Option<State>, Fault> {
     if let Some(state) = store.state(path).await? {
         Fault::unless_version(version, path, &state.version())?;
-        if call.unread_files.contains(&state.size) {
-            return Err(Fault::being_read());
-        }
+        call.check_removal(path, state.size)?;
         return Ok(Some(state));
     }
     // Otherwise, `at_most_once` has just tested the base.

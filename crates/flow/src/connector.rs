@@ -23,7 +23,7 @@ use tidemill_types::{
 pub use self::functions::component_of;
 pub(crate) use self::functions::functions;
 use self::functions::{Effect, Function, Kind, Spec};
-pub use self::unread::{UNREAD_FILE, file_id, unread_file};
+pub use self::unread::{UNREAD_FILE, unread_file};
 use crate::{
     Builtin,
     http::{

@@ -22,7 +22,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply};
+use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply, file_id};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
     FlowId,
@@ -159,6 +159,7 @@ impl<P: Pieces> Files<P> {
             Page::first(Arc::clone(&fields), format, call.bytes_max)
         };
         let growth = Growth::of_file(source.size());
+        let file = file_id(fields.path.as_deref().unwrap_or_default(), source.size());
         if let Some((_, bytes)) = &unpacked {
             source.origin = Origin::Memory(bytes.clone());
         }
@@ -212,6 +213,7 @@ impl<P: Pieces> Files<P> {
         });
         Ok(Reply {
             next: next.map(|next| json!(next)),
+            file: Some(file),
             text: Some(rows),
             ..Reply::default()
         })

@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use tidemill_connector::{Call, Endpoint, Fault, Reply, Verdict};
 use tidemill_flow::{
     Builtin,
-    connector::{ConnectorPlan, RESULT_INVALID, UNREAD_FILE, component_of, file_id},
+    connector::{ConnectorPlan, RESULT_INVALID, UNREAD_FILE, component_of},
     parsed_json_bytes,
 };
 use tidemill_http::for_flow;
@@ -93,11 +93,6 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         else {
             return Ok(Ended::NotBegun(memory::PAUSE));
         };
-        let file = file_of(&call);
-        let removes = component == Builtin::File && ["delete", "move"].contains(&&*call.function);
-        if removes && file.is_some_and(|file| call.unread_files.contains(&file)) {
-            return Err(error_row(Fault::being_read()));
-        }
         let found = reach.found.as_deref();
         let connection = found.map(|found| S::connection(found).0);
         if let Some(pause) = self.turn(step, connection).await {
@@ -130,7 +125,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 if let Some(remark) = reply.remark {
                     shown.add_remark(remark);
                 }
-                return self.replied(step, plan, input, (reply, file)).await;
+                return self.replied(step, plan, input, reply).await;
             }
             Err(fault) => fault,
         };
@@ -353,9 +348,9 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         step: &ServedStep,
         plan: Arc<ConnectorPlan>,
         input: Arc<Input>,
-        (mut reply, file): (Reply, Option<u64>),
+        mut reply: Reply,
     ) -> Result<Ended, ErrorRow> {
-        let (next, place) = (reply.next.take(), reply.place.take());
+        let (next, place, file) = (reply.next.take(), reply.place.take(), reply.file);
         let state = plan.keeps_place().then(|| NodeState {
             revision: Bytes::copy_from_slice(&Sha256::digest(&step.task.node_state)),
             next: place.map(|place| place.to_string().into()),
@@ -399,21 +394,6 @@ fn unknown_because(reason: &str) -> Fault {
     Fault::unknown(format!(
         "an earlier attempt may have taken effect. It was not repeated, because {reason}"
     ))
-}
-
-/// Identifies the file or the attachment of a step, as [`Call::unread_files`] does.
-fn file_of(call: &Call) -> Option<u64> {
-    if let Some(endpoint) = &call.endpoint {
-        return Some(file_id(
-            endpoint.url.as_str(),
-            call.fields["path"].as_str()?,
-        ));
-    }
-    let attachment = match call.fields["attachment"].as_str() {
-        Some(name) => call.attachments.get(name),
-        None => call.attachments.values().next(),
-    };
-    Some(attachment?.len() as u64)
 }
 
 fn has_table(call: &Call) -> bool {

@@ -196,8 +196,8 @@ stored! {
         /// The list whose pages must keep their order, if the step reads one or comes from one: the number of the step for
         /// its first page, plus 1. Otherwise 0.
         list: u32 = 58,
-        /// If the step has read a page of a file that is not its last one, or comes from such a page: a hash of the file's address,
-        /// or the size of an attachment. Otherwise 0.
+        /// If the step has read a page of a file that is not its last one, or comes from such a page: a hash that identifies the file.
+        /// Otherwise 0.
         unread_file: u64 = 59,
     }
 }
