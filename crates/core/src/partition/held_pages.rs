@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tidemill_flow::{Builtin, NodeIndex, PlanNode};
+use tidemill_flow::{Builtin, NodeIndex, PlanNode, connector::unread_file};
 use tidemill_rows::{
     Stored as _,
     table::{QueueRow, RedriveRow, StepRow, queue_key},
@@ -20,6 +20,8 @@ use super::{
 
 /// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
 const CALLS_PER_STEP: u32 = 100;
+/// Each call after a join carries this many files at most.
+const ABANDONED_FILES_MAX: usize = 100;
 
 /// The code of a step for a further page that has died, because an earlier page is dead.
 pub(super) const EARLIER_PAGE_FAILED: &str = "EARLIER_PAGE_FAILED";
@@ -81,6 +83,18 @@ impl Execution {
         let unread = &self.row.unread_lists;
         let is_unread = unread.binary_search(&list).is_ok() || (list == 0 && !unread.is_empty());
         is_unread && held.is_held_removal() && !held.takes_bad_files
+    }
+
+    /// Returns the files that a flow must not remove if this step calls it.
+    pub(super) fn unread_files(&self, step: &StepRow) -> Vec<u64> {
+        let parent = self.row.parent.as_ref();
+        let mut files = parent.map_or_default(|parent| parent.unread_files.clone());
+        files.extend((step.unread_file != 0).then_some(step.unread_file));
+        // The step on the error edge itself has a list, so it can have the file moved away.
+        if step.list == 0 {
+            files.extend(&self.row.abandoned_files);
+        }
+        files
     }
 
     /// Returns how many of the `held` steps of a list and node may go on now, and whether they must end without running.
@@ -168,6 +182,7 @@ impl Partition {
 
     /// Notes that a step follows an error edge, if other pages would remove the file that it could not read.
     pub(super) fn note_unread_list(&mut self, id: StepId) {
+        self.note_abandoned_file(id);
         let (execution, step) = self.executions.step(id);
         if execution.node(step.node).loses_its_file {
             // Nothing comes from a list without a first page, but a join may get the pages of another sheet.
@@ -176,6 +191,19 @@ impl Partition {
             if let Err(at) = unread.binary_search(&list) {
                 unread.insert(at, list);
             }
+        }
+    }
+
+    /// Notes the file of such a step for the flows that are called after a join. They get the earlier pages, and could remove it.
+    fn note_abandoned_file(&mut self, id: StepId) {
+        let (execution, step) = self.executions.step(id);
+        if execution.node(step.node).builtin != Some(Builtin::Table) || step.list == 0 {
+            return;
+        }
+        let file = unread_file(&step.place);
+        let files = &mut self.executions[id.execution].row.abandoned_files;
+        if file != 0 && files.len() < ABANDONED_FILES_MAX {
+            files.push(file);
         }
     }
 

@@ -188,6 +188,8 @@ stored! {
         /// The lists of pages that an error edge has ended before their file was read, if a later node would remove that file. Sorted.
         /// 0 stands for all lists that have ended at their first page.
         unread_lists: Vec<u32> = 47,
+        /// The first files whose further pages have followed an error edge, as in [`StepRow::unread_file`](super::StepRow::unread_file).
+        abandoned_files: Vec<u64> = 54,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
         /// Index of the first flow node that has changed its node state, which may be a cursor. An older leader may drop it.

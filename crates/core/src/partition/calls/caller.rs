@@ -324,15 +324,8 @@ impl Partition {
             source.extend(call.item.to_be_bytes());
             message.parent.key_seed = Some(Hash::of(&source));
         }
-        let of_callers = execution
-            .parent
-            .iter()
-            .flat_map(|parent| &parent.unread_files);
-        let own = self.executions.step(id).1.unread_file;
-        message.parent.unread_files = of_callers
-            .copied()
-            .chain((own != 0).then_some(own))
-            .collect();
+        let (caller, step) = self.executions.step(id);
+        message.parent.unread_files = caller.unread_files(step);
         message.parent.wants_output = subflow.wants_output();
         message.parent.may_lose_output = execution.is_output_at_risk();
         // A flow that returns nothing handles its items itself, so they must not come again.

@@ -82,6 +82,17 @@ fn call_after_a_join_may_remove_the_file() {
 }
 
 #[test]
+fn call_after_a_join_must_keep_a_file_whose_page_has_followed_an_error_edge() {
+    let handled = IMPORT
+        .replace("{flow: child}", "{flow: child}, join: all")
+        .replace("  edges: [", "    - {id: note, componentId: log, function: write}\n  edges: [{source: read, target: note, on: error}, ");
+    let mut pair = Pair::with_first_page(&handled, REMOVE);
+    let second = pair.caller.take().task;
+    pair.caller.fail(second, true);
+    assert_eq!(pair.remove(), [77]);
+}
+
+#[test]
 fn file_stays_unread_for_the_flows_that_the_called_one_calls() {
     let between = calling("flow: inner", "").replace("parent", "child");
     let mut pair = Pair::with_first_page(IMPORT, &between);
