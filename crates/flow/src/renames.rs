@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
 use serde_json::json;
 use tidemill_types::flow::{FlowDocument, FlowNode};
 
@@ -9,44 +10,57 @@ use crate::{Builtin, keeps_place, python::runs_code};
 
 /// Returns the former id of each renamed node that can have a node state, by its new id.
 ///
-/// A node counts as renamed if exactly one node is gone and exactly one is new that do the same: they have the same function,
-/// connection and fields. With other fields, it may read another table, for which the place would be wrong. Code may also
-/// change, because its settings belong to the flow.
+/// A node counts as renamed if it is the only one that now does what exactly one other id did: it has the same function, connection and
+/// fields. So ids can also be swapped. With other fields, it may read another table, for which the place would be wrong.
+///
+/// Code may also change, because its settings belong to the flow. Then one id must be gone, and one must be new. `has_state` says whether
+/// that one has a state from an earlier version, which it keeps.
 #[must_use]
 pub fn renamed_nodes<'a>(
     old: &'a FlowDocument,
     new: &'a FlowDocument,
+    has_state: impl Fn(&str) -> bool,
 ) -> BTreeMap<&'a str, &'a str> {
-    let (mut gone, mut added) = (only_in(old, new), only_in(new, old));
-    let definition = |node: &FlowNode| {
-        let connection = node.connection_name();
-        let parts = json!([
-            node.component_id,
-            node.function,
-            connection,
-            node.fields,
-            node.node_settings
-        ]);
-        Some(parts.to_string())
-    };
-    let mut renamed = pairs(&gone, &added, definition);
+    let (mut gone, mut added) = (changed_in(old, new), changed_in(new, old));
+    let mut renamed = pairs(&gone, &added, |node| {
+        Some(json!(definition(node)).to_string())
+    });
     let former: BTreeSet<&str> = renamed.values().copied().collect();
-    gone.retain(|node| !former.contains(&*node.id));
-    added.retain(|node| !renamed.contains_key(&*node.id));
+    let [before, after] = [old, new].map(by_id);
+    gone.retain(|node| !former.contains(&*node.id) && !after.contains_key(&*node.id));
+    added.retain(|node| {
+        !renamed.contains_key(&*node.id) && !before.contains_key(&*node.id) && !has_state(&node.id)
+    });
     renamed.extend(pairs(&gone, &added, |node| runs_code(node).then_some(())));
     renamed
 }
 
-/// Returns the nodes that can have a node state, and whose ids the other document lacks.
-fn only_in<'a>(document: &'a FlowDocument, other: &FlowDocument) -> Vec<&'a FlowNode> {
-    let others: BTreeSet<&str> = other.graph.nodes.iter().map(|node| &*node.id).collect();
-    let has_state = |node: &FlowNode| {
-        keeps_place(node) || Builtin::from_component(&node.component_id).is_none()
-    };
+/// Returns everything that decides what a node does.
+fn definition(node: &FlowNode) -> impl PartialEq + Serialize {
+    (
+        &node.component_id,
+        &node.function,
+        node.connection_name(),
+        &node.fields,
+        &node.node_settings,
+    )
+}
+
+fn by_id(document: &FlowDocument) -> BTreeMap<&str, &FlowNode> {
     let nodes = document.graph.nodes.iter();
-    nodes
-        .filter(|node| has_state(node) && !others.contains(&*node.id))
-        .collect()
+    nodes.map(|node| (&*node.id, node)).collect()
+}
+
+/// Returns the nodes that can have a node state, unless the other document has the same node with the same id.
+fn changed_in<'a>(document: &'a FlowDocument, other: &'a FlowDocument) -> Vec<&'a FlowNode> {
+    let others = by_id(other);
+    let has_changed = |node: &&'a FlowNode| {
+        let can_have_state =
+            keeps_place(node) || Builtin::from_component(&node.component_id).is_none();
+        let other = others.get(&*node.id);
+        can_have_state && other.is_none_or(|other| definition(other) != definition(node))
+    };
+    document.graph.nodes.iter().filter(has_changed).collect()
 }
 
 /// Returns the id in `gone` for each id in `added`, if these two nodes are the only ones with their key.
@@ -118,6 +132,20 @@ mod tests {
                 "c:code:3 d:code:1",
                 &[("c", "b"), ("d", "a")],
             ),
+            (
+                "a:new:1 b:new:2",
+                "b:new:1 a:new:2",
+                &[("a", "b"), ("b", "a")],
+            ),
+            (
+                "a:new:1 b:new:2",
+                "b:new:1 c:new:2",
+                &[("b", "a"), ("c", "b")],
+            ),
+            ("a:new:1", "b:new:1 a:new:2", &[("b", "a")]),
+            ("a:code:1", "used:code:1", &[("used", "a")]),
+            ("a:code:1", "used:code:2", &[]),
+            ("a:code:1", "a:code:2", &[]),
             ("a:new:1", "b:new:2", &[]),
             ("a:w:1", "b:w:2", &[]),
             ("a:query:1", "b:query:1", &[]),
@@ -126,7 +154,7 @@ mod tests {
             ("a:code:1 b:code:2", "c:code:3", &[]),
         ] {
             let (before, after) = (document(old), document(new));
-            let found = Vec::from_iter(renamed_nodes(&before, &after));
+            let found = Vec::from_iter(renamed_nodes(&before, &after, |id| id == "used"));
             assert_eq!(found, expected, "{old} to {new}");
         }
     }

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemill_flow::{Plan, renamed_nodes};
+use tidemill_flow::{Plan, python::runs_code, renamed_nodes};
 use tidemill_rows::{
     Stored as _,
-    table::{PlanVersionRow, plan_version_key},
+    table::{PlanVersionRow, node_state_key, plan_version_key},
 };
 use tidemill_types::{FlowId, flow::FlowDocument, level::Feature, limits::FLOW_NODES_MAX};
 
@@ -35,12 +35,17 @@ impl Partition {
             return Ok(StateIds::new());
         };
         self.spend(fuel_of_bytes(before.document.len() + document.len()));
-        Ok(
-            match (read_document(&before.document), read_document(document)) {
-                (Ok(old), Ok(new)) => follow(before.state_ids, &old, &new, version),
-                _ => before.state_ids,
-            },
-        )
+        let ids = before.state_ids;
+        let (Ok(old), Ok(new)) = (read_document(&before.document), read_document(document)) else {
+            return Ok(ids);
+        };
+        let mut with_state = BTreeSet::new();
+        for node in new.graph.nodes.iter().filter(|node| runs_code(node)) {
+            let key = node_state_key(flow, state_id(&ids, &node.id));
+            with_state.extend(self.writes.get(rows, &key)?.map(|_| &*node.id));
+        }
+        let renamed = renamed_nodes(&old, &new, |node| with_state.contains(node));
+        Ok(follow(&ids, &renamed, [&old, &new], version))
     }
 }
 
@@ -54,26 +59,36 @@ pub(super) fn with_state_ids(mut plan: Plan, ids: &StateIds) -> Plan {
     plan
 }
 
-/// Turns the state ids of `old` into those of `new`.
-fn follow(mut ids: StateIds, old: &FlowDocument, new: &FlowDocument, version: u32) -> StateIds {
-    let state_id = |ids: &StateIds, node: &str| ids.get(node).map_or(node, |id| id).to_owned();
-    let renamed = renamed_nodes(old, new);
-    for (to, from) in &renamed {
-        ids.insert((*to).to_owned(), state_id(&ids, from));
-    }
+fn state_id<'a>(ids: &'a StateIds, node: &'a str) -> &'a str {
+    ids.get(node).map_or(node, String::as_str)
+}
+
+/// Turns the state ids of the first document into those of the second one.
+fn follow(
+    known: &StateIds,
+    renamed: &BTreeMap<&str, &str>,
+    documents: [&FlowDocument; 2],
+    version: u32,
+) -> StateIds {
     let [before, present]: [BTreeSet<&str>; 2] =
-        [old, new].map(|document| document.graph.nodes.iter().map(|node| &*node.id).collect());
-    let continues = |node: &&str| before.contains(node) || renamed.contains_key(node);
-    let (continuing, added): (Vec<&str>, Vec<&str>) = present.iter().copied().partition(continues);
-    let mut taken: BTreeSet<String> = continuing.iter().map(|node| state_id(&ids, node)).collect();
-    for node in added {
-        // It has the former id of a renamed node. No id of a node contains this character.
-        if !taken.insert(state_id(&ids, node)) {
-            ids.insert(node.to_owned(), format!("{node}\0{version}"));
-        }
+        documents.map(|document| document.graph.nodes.iter().map(|node| &*node.id).collect());
+    // If two nodes want one state, a renamed one gets it, or else the one that has had it last.
+    let mut nodes = Vec::from_iter(present.iter().copied());
+    nodes.sort_by_key(|node| (!renamed.contains_key(node), !before.contains(node)));
+    let (mut ids, mut taken) = (known.clone(), BTreeSet::new());
+    for node in nodes {
+        let wanted = state_id(known, renamed.get(node).unwrap_or(&node));
+        let id = match taken.insert(wanted.to_owned()) {
+            true => wanted.to_owned(),
+            // No id of a node contains this character.
+            false => format!("{node}\0{version}"),
+        };
+        ids.insert(node.to_owned(), id);
     }
+    ids.retain(|node, id| node != id);
     // A node that returns in a later version finds its state again, as one that was never renamed does.
-    let keeps_absent = ids.len() <= FLOW_NODES_MAX;
-    ids.retain(|node, id| node != id && (keeps_absent || present.contains(&**node)));
+    if ids.len() > FLOW_NODES_MAX {
+        ids.retain(|node, _| present.contains(&**node));
+    }
     ids
 }

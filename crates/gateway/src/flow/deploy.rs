@@ -286,7 +286,7 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
             notes.push(format!("{what}: {}", listed(&ids)));
         }
     }
-    let renamed = tidemill_flow::renamed_nodes(old, new);
+    let renamed = tidemill_flow::renamed_nodes(old, new, |_| false);
     let kept: BTreeSet<&str> = renamed.iter().flat_map(|(to, from)| [*to, *from]).collect();
     let moves: Vec<String> = renamed
         .iter()

@@ -77,7 +77,9 @@ async fn former_id(caller: &Caller, flow: &str, node: &str) -> Option<String> {
     let find = || {
         let draft = serde_json::from_str(&flow.document).ok();
         let draft = draft.and_then(|draft| parse_value(&draft).ok());
-        Ok(draft.and_then(|draft| Some((*renamed_nodes(&last, &draft).get(node)?).to_owned())))
+        Ok(draft.and_then(|draft| {
+            Some((*renamed_nodes(&last, &draft, |_| false).get(node)?).to_owned())
+        }))
     };
     caller.compute(find).await.ok()?
 }

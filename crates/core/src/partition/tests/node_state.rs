@@ -112,6 +112,21 @@ fn renamed_node_keeps_its_state_through_all_later_versions() {
 }
 
 #[test]
+fn states_follow_their_nodes_when_ids_are_swapped_or_passed_on() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    assert_eq!(bench.count_in(flow, 1, &[("a", "f")]), [""]);
+    for (version, nodes, states) in [
+        (2, [("a", "f"), ("b", "g")], ["1", ""]),
+        (3, [("a", "g"), ("b", "f")], ["1", "2"]),
+        (4, [("b", "g"), ("c", "f")], ["2", "3"]),
+        (5, [("b", "h"), ("d", "g")], ["", "3"]),
+    ] {
+        assert_eq!(bench.count_in(flow, version, &nodes), states, "{version}");
+    }
+}
+
+#[test]
 fn running_step_and_its_renamed_node_share_one_state() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(&side_by_side(&[("a", "f")]));
