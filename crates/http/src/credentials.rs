@@ -210,9 +210,11 @@ impl Credentials {
         ];
         let hidden = format!("{name}=***");
         for header in headers.values_mut() {
+            // This finds all encodings, but no short keys.
+            let without_key = self.hide(header.as_bytes());
             // Flows can also read a header with bytes beyond ASCII.
-            let text = String::from_utf8_lossy(header.as_bytes());
-            if !repeated.iter().any(|pair| text.contains(pair.as_str())) {
+            let text = String::from_utf8_lossy(without_key.as_deref().unwrap_or(header.as_bytes()));
+            if without_key.is_none() && !repeated.iter().any(|pair| text.contains(pair.as_str())) {
                 continue;
             }
             let text = text

@@ -130,3 +130,24 @@ fn key_of_the_query_is_hidden_in_headers_beyond_ascii() {
         assert_eq!(headers["link"].as_bytes(), kept.as_bytes());
     }
 }
+
+#[test]
+fn key_of_the_query_is_hidden_in_headers_however_it_is_encoded() {
+    let credentials = Credentials::Query {
+        name: "key".into(),
+        value: "open+sesame/7".into(),
+    };
+    for (sent, kept) in [
+        ("open+sesame/7", "***"),
+        ("</a?key=open%2bsesame/7&page=2>", "</a?key=***&page=2>"),
+        (
+            "</go?to=%2Fa%3Fkey%3Dopen%2Bsesame%2F7>",
+            "</go?to=%2Fa%3Fkey%3D***>",
+        ),
+    ] {
+        let mut headers = HeaderMap::new();
+        headers.insert("link", HeaderValue::from_static(sent));
+        credentials.hide_in(&mut headers);
+        assert_eq!(headers["link"], kept);
+    }
+}
