@@ -22,7 +22,12 @@ const PAGE: &str = "<html>";
 /// Reads an answer. `secrets` are those of the request.
 pub(super) fn read(request: &Request, answer: Answer, secrets: &[&str]) -> Asked {
     let mut body = serde_json::from_slice(&answer.body).unwrap_or_else(|_| {
-        let is_page = answer.body.trim_ascii_start().starts_with(b"<");
+        let kind = answer
+            .headers
+            .get("content-type")
+            .map_or_default(|kind| kind.as_bytes().to_ascii_lowercase());
+        let is_page =
+            kind.starts_with(b"text/html") || answer.body.trim_ascii_start().starts_with(b"<");
         if is_page { PAGE.into() } else { Value::Null }
     });
     hide(&mut body, secrets);
@@ -88,7 +93,7 @@ fn meaning(status: u16, body: &Value) -> Asked {
     let is_temporary = TEMPORARY.contains(&code) || matches!(status, 408 | 425 | 429 | 500..=599);
     // A gateway in front of the provider may answer with any status for a while, and with a page or JSON of its own. Only the
     // provider names an error. A refusal needs a person, so doubtful answers count as temporary.
-    let is_refused = !code.is_empty() || (status == 401 && body != PAGE);
+    let is_refused = (!code.is_empty() && status != 404) || (status == 401 && body != PAGE);
     if is_refused && !is_temporary {
         Asked::Refused(problem)
     } else {

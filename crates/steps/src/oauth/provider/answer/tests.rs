@@ -46,6 +46,7 @@ fn provider_is_asked_again_when_its_error_passes_by_itself() {
         (400, json!({ "message": "bad request" })),
         (401, json!(PAGE)),
         (403, json!(null)),
+        (404, json!({ "status": 404, "error": "Not Found" })),
         (404, json!({ "message": "no route" })),
     ] {
         let meaning = read(status, &body);
