@@ -15,6 +15,17 @@ const BYTES_MIN: usize = 8;
 /// The time is linear for each secret: one user may choose both the secret and the text.
 #[must_use]
 pub fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
+    let found = replaced(text, secrets);
+    let rest = found.as_deref().unwrap_or(text);
+    if !rest.contains(&0) {
+        return found;
+    }
+    // In UTF-16, the zeros also divide escapes such as `%2B`.
+    let narrow: Vec<u8> = rest.iter().copied().filter(|byte| *byte != 0).collect();
+    replaced(&narrow, secrets).or(found)
+}
+
+fn replaced(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()

@@ -151,3 +151,12 @@ fn key_of_the_query_is_hidden_in_headers_however_it_is_encoded() {
         assert_eq!(headers["link"], kept);
     }
 }
+
+#[test]
+fn secret_is_hidden_when_it_is_encoded_for_a_url_in_utf_16() {
+    let text = "?key=open%2Bsesame%3D&a"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes);
+    let found = hidden(&text.collect::<Vec<_>>(), &["open+sesame=".to_owned()]);
+    assert_eq!(found.as_deref(), Some(&b"?key=***&a"[..]));
+}
