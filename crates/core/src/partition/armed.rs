@@ -197,10 +197,7 @@ impl Partition {
             }
         }
         // Executions may still run the other document, and their steps name its nodes by number.
-        let key = plan_version_key(id, command.version);
-        // A start is also the repair of a damaged row.
-        let known = self.writes.get(rows, &key)?;
-        let known = known.and_then(|row| PlanVersionRow::from_bytes(row).ok());
+        let known = self.intact_version(id, command.version, rows)?;
         if known
             .as_ref()
             .is_some_and(|known| known.content_hash != command.content_hash)
@@ -218,8 +215,7 @@ impl Partition {
             command.without_workers,
         )?;
         let state_ids = match known {
-            // Its executions may still run.
-            Some(known) => known.state_ids,
+            Some(known) => self.state_ids_again((id, last), (known.state_ids, &plan), rows)?,
             None => self.state_ids_after((id, last), (command.version, &command.document), rows)?,
         };
         let plan = with_state_ids(plan, &state_ids);

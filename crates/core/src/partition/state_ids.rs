@@ -29,9 +29,7 @@ impl Partition {
         if self.level < Feature::RenamedNodes.level() {
             return Ok(StateIds::new());
         }
-        // A damaged row must not prevent the start that repairs the flow.
-        let before = self.writes.get(rows, &plan_version_key(flow, last))?;
-        let Some(before) = before.and_then(|row| PlanVersionRow::from_bytes(row).ok()) else {
+        let Some(before) = self.intact_version(flow, last, rows)? else {
             return Ok(StateIds::new());
         };
         self.spend(fuel_of_bytes(before.document.len() + document.len()));
@@ -42,10 +40,42 @@ impl Partition {
         let mut with_state = BTreeSet::new();
         for node in new.graph.nodes.iter().filter(|node| runs_code(node)) {
             let key = node_state_key(flow, state_id(&ids, &node.id));
-            with_state.extend(self.writes.get(rows, &key)?.map(|_| &*node.id));
+            if let Some(row) = self.writes.get(rows, &key)? {
+                self.spend(fuel_of_bytes(row.len()));
+                with_state.insert(&*node.id);
+            }
         }
         let renamed = renamed_nodes(&old, &new, |node| with_state.contains(node));
         Ok(follow(&ids, &renamed, [&old, &new], version))
+    }
+
+    /// Returns the state ids for a version that is armed again, as in a rollback. Its own nodes keep theirs, because its executions may
+    /// still run. It also passes on those of `last`, for a later version that has these nodes again.
+    pub(super) fn state_ids_again(
+        &self,
+        (flow, last): (FlowId, u32),
+        (mut ids, plan): (StateIds, &Plan),
+        rows: &dyn Rows,
+    ) -> Result<StateIds, Damage> {
+        let own: BTreeSet<&str> = plan.nodes.iter().map(|node| &*node.id).collect();
+        let later = self.intact_version(flow, last, rows)?.unwrap_or_default();
+        let absent = later
+            .state_ids
+            .into_iter()
+            .filter(|(node, _)| !own.contains(&**node));
+        ids.extend(absent.take(FLOW_NODES_MAX.saturating_sub(ids.len())));
+        Ok(ids)
+    }
+
+    /// Returns the row of a version, unless it is missing or damaged. A start is also the repair of a damaged row.
+    pub(super) fn intact_version(
+        &self,
+        flow: FlowId,
+        version: u32,
+        rows: &dyn Rows,
+    ) -> Result<Option<PlanVersionRow>, Damage> {
+        let row = self.writes.get(rows, &plan_version_key(flow, version))?;
+        Ok(row.and_then(|row| PlanVersionRow::from_bytes(row).ok()))
     }
 }
 

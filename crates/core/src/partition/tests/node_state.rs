@@ -127,6 +127,21 @@ fn states_follow_their_nodes_when_ids_are_swapped_or_passed_on() {
 }
 
 #[test]
+fn renamed_and_edited_node_finds_its_state_after_a_rollback() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    for (version, node, state) in [
+        (1, ("a", "f"), ""),
+        (2, ("b", "f"), "1"),
+        (3, ("b", "broken"), "2"),
+        (1, ("a", "f"), "3"),
+        (4, ("b", "mended"), "4"),
+    ] {
+        assert_eq!(bench.count_in(flow, version, &[node]), [state], "{version}");
+    }
+}
+
+#[test]
 fn running_step_and_its_renamed_node_share_one_state() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(&side_by_side(&[("a", "f")]));
