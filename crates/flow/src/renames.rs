@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tidemill_types::flow::{FlowDocument, FlowNode};
 
 use crate::{Builtin, keeps_place, python::runs_code};
@@ -13,8 +13,8 @@ use crate::{Builtin, keeps_place, python::runs_code};
 /// A node counts as renamed if it is the only one that now does what exactly one other id did: it has the same function, connection and
 /// fields. So ids can also be swapped. With other fields, it may read another table, for which the place would be wrong.
 ///
-/// Code may also change, because its settings belong to the flow. Then one id must be gone, and one must be new. `has_state` says whether
-/// that one has a state from an earlier version, which it keeps.
+/// Code may also change, because its settings belong to the flow. So may a node with `new`, if it still reads the same items. Then one id
+/// must be gone, and one must be new. `has_state` says whether that one has a state from an earlier version, which it keeps.
 #[must_use]
 pub fn renamed_nodes<'a>(
     old: &'a FlowDocument,
@@ -32,7 +32,27 @@ pub fn renamed_nodes<'a>(
         !renamed.contains_key(&*node.id) && !before.contains_key(&*node.id) && !has_state(&node.id)
     });
     renamed.extend(pairs(&gone, &added, |node| runs_code(node).then_some(())));
+    renamed.extend(pairs(&gone, &added, |node| {
+        keeps_place(node).then(|| items_of(node))
+    }));
     renamed
+}
+
+/// Returns everything that decides which items a node with `new` reads, and in which order. The columns of a query do not.
+fn items_of(node: &FlowNode) -> String {
+    let field = |name| node.fields.get(name).unwrap_or(&Value::Null);
+    let sql = field("sql").as_str().unwrap_or_default();
+    let words: Vec<&str> = sql.split_whitespace().collect();
+    let from = words
+        .iter()
+        .position(|word| word.eq_ignore_ascii_case("from"));
+    let source = (&node.component_id, &node.function, node.connection_name());
+    let items = (
+        &words[from.unwrap_or(0)..],
+        field("parameters"),
+        field("path"),
+    );
+    json!((source, items, &field("new")["by"], &field("new")["from"])).to_string()
 }
 
 /// Returns everything that decides what a node does.
@@ -110,6 +130,8 @@ mod tests {
             node.fields.insert("text".into(), parts[2].into());
             if parts[1] == "new" {
                 node.fields.insert("new".into(), json!({}));
+                let sql = parts[2].replace('-', " ");
+                node.fields.insert("sql".into(), sql.into());
             }
             document.graph.nodes.push(node);
         }
@@ -147,6 +169,11 @@ mod tests {
             ("a:code:1", "used:code:2", &[]),
             ("a:code:1", "a:code:2", &[]),
             ("a:new:1", "b:new:2", &[]),
+            ("a:new:x-FROM-t", "b:new:x,y-FROM--t", &[("b", "a")]),
+            ("a:new:x-FROM-t", "b:new:x-FROM-u", &[]),
+            ("a:new:x-FROM-t", "b:new:x-FROM-t-WHERE-y", &[]),
+            ("a:new:x-FROM-t", "used:new:y-FROM-t", &[]),
+            ("a:new:x-FROM-t", "b:new:y-FROM-t c:new:z-FROM-t", &[]),
             ("a:w:1", "b:w:2", &[]),
             ("a:query:1", "b:query:1", &[]),
             ("a:new:1", "a:new:1 b:new:1", &[]),

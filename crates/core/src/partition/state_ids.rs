@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemill_flow::{Plan, python::runs_code, renamed_nodes};
+use tidemill_flow::{Plan, keeps_place, python::runs_code, renamed_nodes};
 use tidemill_rows::{
     Stored as _,
     table::{PlanVersionRow, node_state_key, plan_version_key},
@@ -38,7 +38,8 @@ impl Partition {
             return Ok(ids);
         };
         let mut with_state = BTreeSet::new();
-        for node in new.graph.nodes.iter().filter(|node| runs_code(node)) {
+        let nodes = new.graph.nodes.iter();
+        for node in nodes.filter(|node| runs_code(node) || keeps_place(node)) {
             let key = node_state_key(flow, state_id(&ids, &node.id));
             if let Some(row) = self.writes.get(rows, &key)? {
                 self.spend(fuel_of_bytes(row.len()));
