@@ -288,9 +288,14 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     }
     let renamed = tidemill_flow::renamed_nodes(old, new, |_| false);
     let kept: BTreeSet<&str> = renamed.iter().flat_map(|(to, from)| [*to, *from]).collect();
+    // Only the partition knows which ids have a state.
+    let certain = tidemill_flow::renamed_nodes(old, new, |_| true);
     let moves: Vec<String> = renamed
         .iter()
-        .map(|(to, from)| format!("{from} to {to}"))
+        .map(|(to, from)| match certain.contains_key(to) {
+            true => format!("{from} to {to}"),
+            false => format!("{from} to {to} (unless {to} has a state from an earlier version)"),
+        })
         .collect();
     if !moves.is_empty() {
         let moves: Vec<&str> = moves.iter().map(String::as_str).collect();
@@ -453,6 +458,14 @@ mod tests {
         assert_eq!(
             differences(&old, &same)[2..],
             ["renamed, with their places and states: a to b"]
+        );
+        let mut edited = same;
+        edited.graph.nodes[0]
+            .fields
+            .insert("items".into(), true.into());
+        assert!(
+            differences(&old, &edited)[2]
+                .ends_with("a to b (unless b has a state from an earlier version)")
         );
         assert!(differences(&old, &other)[2].starts_with("b does not continue at the place of a"));
     }
