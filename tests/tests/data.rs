@@ -561,5 +561,23 @@ graph: {nodes: [{id: rows, componentId: sql, function: query, connection: db, fi
             .await?;
         assert_eq!(shown["place"], 7, "{arguments:?}");
     }
+    // Until a draft with swapped ids starts, `--set` changes the running node, so its place must be shown.
+    let pair = |one: &str, two: &str| {
+        let more = format!(
+            ", {{id: {two}, componentId: sql, function: query, connection: db, fields: {{sql: SELECT 2, new: {{by: [id], from: now}}}}}}]}}"
+        );
+        format!("multiRoot: true\n{flow}")
+            .replace("id: rows", &format!("id: {one}"))
+            .replace("]}", &more)
+    };
+    apply(&cli, &pair("orders", "more")).await?;
+    let swapped = pair("more", "orders");
+    cli.run_with_input(&["apply", "-f", "-"], &swapped)
+        .await?
+        .success()?;
+    let shown = cli
+        .json(&["flow", "place", "copy", "--node", "orders"])
+        .await?;
+    assert_eq!(shown["place"], 7);
     Ok(())
 }

@@ -5,7 +5,7 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply, SetPlace},
 };
-use tidemill_flow::{parse_value, renamed_nodes};
+use tidemill_flow::renamed_nodes;
 use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     route::Origin,
@@ -24,9 +24,17 @@ use tidemill_types::{
     level::Feature,
     limits::{FLOW_NODE_ID_CHARS_MAX, NODE_STATE_BYTES_MAX},
 };
+use tonic::{Code, Status};
 
 use super::{HomeFlow, deploy::document, find_home};
-use crate::{Call, Caller, Found, Leader, answer};
+use crate::{Call, Caller, Found, Leader, answer, code};
+
+/// The codes for a document that is gone, is hidden from the caller, or is no longer valid.
+const WITHOUT_DOCUMENT: [Code; 3] = [
+    Code::NotFound,
+    Code::PermissionDenied,
+    Code::InvalidArgument,
+];
 
 impl Call for GetNodeStateRequest {
     type Decider = Partition;
@@ -34,10 +42,14 @@ impl Call for GetNodeStateRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::text("node", &self.node, FLOW_NODE_ID_CHARS_MAX)?;
-        if caller.origin == Origin::Client
-            && let Some(former) = Box::pin(former_id(caller, &self.flow, &self.node)).await
-        {
-            self.node = former;
+        if caller.origin == Origin::Client {
+            match Box::pin(former_id(caller, &self.flow, &self.node)).await {
+                Ok(Some(former)) => self.node = former,
+                Ok(None) => {}
+                // The state can be read without these documents.
+                Err(error) if WITHOUT_DOCUMENT.contains(&error.code()) => {}
+                Err(error) => return Err(error),
+            }
         }
         // Asks the catalog, because the home partition does not know flows that were never started.
         find_home(caller, &mut self.flow, true).await
@@ -68,20 +80,25 @@ impl Call for GetNodeStateRequest {
     }
 }
 
-/// Returns the id that a node has in the version that ran last, if the draft has renamed it. Its state will follow at the next start.
-async fn former_id(caller: &Caller, flow: &str, node: &str) -> Option<String> {
+/// Returns the id that a node has in the version that ran last, if only the draft has this id. Its state will follow at the next start.
+async fn former_id(caller: &Caller, flow: &str, node: &str) -> Result<Option<String>, Status> {
     let flow = flow.to_owned();
-    let flow = answer(caller, GetFlowRequest { flow }).await.ok()?.flow?;
-    let version = Some(flow.last_active_version).filter(|version| *version != 0)?;
-    let last = document(caller, &flow, version).await.ok()?;
+    let flow = answer(caller, GetFlowRequest { flow }).await?.flow;
+    let Some(flow) = flow.filter(|flow| flow.last_active_version != 0) else {
+        return Ok(None);
+    };
+    let last = document(caller, &flow, flow.last_active_version).await?;
+    // `SetPlace` knows only the ids of that version, and both must mean the same node.
+    if last.graph.nodes.iter().any(|one| one.id == node) {
+        return Ok(None);
+    }
     let find = || {
-        let draft = serde_json::from_str(&flow.document).ok();
-        let draft = draft.and_then(|draft| parse_value(&draft).ok());
-        Ok(draft.and_then(|draft| {
+        // A draft may have problems.
+        Ok(code::document(&flow.document).ok().and_then(|draft| {
             Some((*renamed_nodes(&last, &draft, |_| false).get(node)?).to_owned())
         }))
     };
-    caller.compute(find).await.ok()?
+    Ok(caller.compute(find).await?)
 }
 
 impl Call for SetPlaceRequest {
