@@ -16,22 +16,25 @@ use crate::oauth::held::Held;
 
 /// The errors of OAuth that pass by themselves.
 const TEMPORARY: [&str; 2] = ["temporarily_unavailable", "server_error"];
-/// Stands for a body that is a web page.
-const PAGE: &str = "<html>";
+/// The `error` of gateways and web frameworks, which only repeats the status.
+const OF_GATEWAYS: [&str; 4] = [
+    "Bad Request",
+    "Forbidden",
+    "Method Not Allowed",
+    "Not Acceptable",
+];
 
 /// Reads an answer. `secrets` are those of the request.
 pub(super) fn read(request: &Request, answer: Answer, secrets: &[&str]) -> Asked {
-    let mut body = serde_json::from_slice(&answer.body).unwrap_or_else(|_| {
-        let kind = answer
-            .headers
-            .get("content-type")
-            .map_or_default(|kind| kind.as_bytes().to_ascii_lowercase());
-        let is_page =
-            kind.starts_with(b"text/html") || answer.body.trim_ascii_start().starts_with(b"<");
-        if is_page { PAGE.into() } else { Value::Null }
-    });
+    let mut body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let kind = answer
+        .headers
+        .get("content-type")
+        .map_or_default(|kind| kind.as_bytes().to_ascii_lowercase());
+    let is_page = body.is_null()
+        && (kind.starts_with(b"text/html") || answer.body.trim_ascii_start().starts_with(b"<"));
     hide(&mut body, secrets);
-    match meaning(answer.status, &body) {
+    match meaning(answer.status, &body, is_page) {
         Asked::Later(problem, _) => Asked::Later(problem, pause(request, answer)),
         asked => asked,
     }
@@ -66,7 +69,7 @@ fn hide(body: &mut Value, secrets: &[&str]) {
 }
 
 /// Returns what an answer means, without the pause that it may ask for.
-fn meaning(status: u16, body: &Value) -> Asked {
+fn meaning(status: u16, body: &Value, is_page: bool) -> Asked {
     let text = |name: &str| body[name].as_str().unwrap_or_default();
     let access = text("access_token");
     let is_success = (200..=299).contains(&status);
@@ -93,7 +96,8 @@ fn meaning(status: u16, body: &Value) -> Asked {
     let is_temporary = TEMPORARY.contains(&code) || matches!(status, 408 | 425 | 429 | 500..=599);
     // A gateway in front of the provider may answer with any status for a while, and with a page or JSON of its own. Only the
     // provider names an error. A refusal needs a person, so doubtful answers count as temporary.
-    let is_refused = (!code.is_empty() && status != 404) || (status == 401 && body != PAGE);
+    let is_named = !code.is_empty() && !OF_GATEWAYS.contains(&code) && status != 404;
+    let is_refused = is_named || (status == 401 && !is_page);
     if is_refused && !is_temporary {
         Asked::Refused(problem)
     } else {

@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns an answer's meaning as a short text.
 fn read(status: u16, body: &Value) -> String {
-    match meaning(status, body) {
+    match meaning(status, body, false) {
         Asked::Issued { life_ms, .. } => format!("issued for {life_ms}"),
         Asked::Nothing(problem) => format!("nothing: {problem}"),
         Asked::Later(problem, _) => format!("later: {problem}"),
@@ -44,7 +44,7 @@ fn provider_is_asked_again_when_its_error_passes_by_itself() {
         (200, json!(null)),
         (400, json!(null)),
         (400, json!({ "message": "bad request" })),
-        (401, json!(PAGE)),
+        (400, json!({ "status": 400, "error": "Bad Request" })),
         (403, json!(null)),
         (404, json!({ "status": 404, "error": "Not Found" })),
         (404, json!({ "message": "no route" })),
@@ -52,6 +52,7 @@ fn provider_is_asked_again_when_its_error_passes_by_itself() {
         let meaning = read(status, &body);
         assert!(meaning.starts_with("later: "), "{status}: {meaning}");
     }
+    assert!(matches!(meaning(401, &Value::Null, true), Asked::Later(..)));
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn huge_tokens_count_as_a_refusal() {
     let asked = |bytes: usize| {
         let token = "a".repeat(bytes);
         let body = json!({ "access_token": token, "refresh_token": token });
-        meaning(200, &body).limited()
+        meaning(200, &body, false).limited()
     };
     let half = tidemill_types::limits::CONNECTION_TOKEN_BYTES_MAX / 2;
     assert!(matches!(asked(half - 100), Asked::Issued { .. }));
