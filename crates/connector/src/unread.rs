@@ -4,6 +4,7 @@
 //! its file, calls pass these names on, and a `delete` or `move` compares them with its own file.
 
 use sha2::{Digest as _, Sha256};
+use tidemill_types::file_id::only_movable;
 
 use crate::{Call, Fault, Verdict};
 
@@ -25,7 +26,10 @@ impl Call {
     /// # Errors
     /// `FILE_BEING_READ` if it is one of [`Self::unread_files`].
     pub fn check_removal(&self, path: &str, size: u64) -> Result<(), Fault> {
-        let is_unread = |id: &u64| [path, ""].iter().any(|path| file_id(path, size) == *id);
+        let ids = [path, ""].map(|path| file_id(path, size));
+        let is_deleted = self.function == "delete";
+        let is_unread =
+            |id: &u64| ids.contains(id) || (is_deleted && ids.map(only_movable).contains(id));
         if !self.unread_files.iter().any(is_unread) {
             return Ok(());
         }
@@ -55,6 +59,18 @@ mod tests {
                 stays,
                 "{path} {size}"
             );
+        }
+    }
+
+    #[test]
+    fn file_that_cannot_be_read_may_be_moved_but_not_deleted() {
+        for (function, stays) in [("move", false), ("delete", true)] {
+            let call = Call {
+                function: function.into(),
+                unread_files: vec![only_movable(file_id("a.csv", 10))],
+                ..Call::default()
+            };
+            assert_eq!(call.check_removal("a.csv", 10).is_err(), stays);
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod credential;
 pub mod duration;
 pub mod environment;
 pub mod error;
+pub mod file_id;
 pub mod flow;
 pub mod id;
 pub mod language;

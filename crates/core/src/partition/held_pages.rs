@@ -11,7 +11,7 @@ use tidemill_rows::{
     Stored as _,
     table::{QueueRow, RedriveRow, StepRow, queue_key},
 };
-use tidemill_types::{ExecutionId, StepId, limits::PAGE_WAITS_AT_STEPS};
+use tidemill_types::{ExecutionId, StepId, file_id::only_movable, limits::PAGE_WAITS_AT_STEPS};
 
 use super::{
     Partition, SYSTEM, execution::Execution, joins::count_at, routing::COMPARISONS_PER_FUEL,
@@ -194,15 +194,22 @@ impl Partition {
         }
     }
 
-    /// Notes the file of such a step for the flows that are called after a join. They get the earlier pages, and could remove it.
+    /// Notes the file of such a step for the flows that are called on the error edge, or after a join. Both could remove it.
     fn note_abandoned_file(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
-        if execution.node(step.node).builtin != Some(Builtin::Table) || step.list == 0 {
+        if execution.node(step.node).builtin != Some(Builtin::Table) {
             return;
         }
-        let file = unread_file(&step.place);
+        let (file, list) = (unread_file(&step.place), step.list);
+        if file == 0 {
+            return;
+        }
+        // A file that an earlier node still reads matters more.
+        if step.unread_file == 0 {
+            self.change_step(id, |step| step.unread_file = only_movable(file));
+        }
         let files = &mut self.executions[id.execution].row.abandoned_files;
-        if file != 0 && files.len() < ABANDONED_FILES_MAX {
+        if list != 0 && files.len() < ABANDONED_FILES_MAX {
             files.push(file);
         }
     }

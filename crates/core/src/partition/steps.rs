@@ -22,7 +22,7 @@ use super::{
 };
 use crate::command::FlowFailure;
 
-/// What a step inherits from the one that it comes from. The first steps and joins inherit nothing.
+/// The values that a step inherits from the one that it comes from. The first steps and joins inherit nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Source {
     list: u32,

@@ -100,3 +100,15 @@ fn file_stays_unread_for_the_flows_that_the_called_one_calls() {
     pair.names.insert("inner", inner);
     assert_eq!(pair.remove(), [77]);
 }
+
+#[test]
+fn call_on_the_error_edge_of_a_later_page_may_only_move_the_file() {
+    let handled = IMPORT.replace(
+        "{source: map, target: call}",
+        "{source: read, target: call, on: error}",
+    );
+    let mut pair = Pair::with_first_page(&handled, REMOVE);
+    let second = pair.caller.take().task;
+    pair.caller.fail(second, true);
+    assert_eq!(pair.remove(), [tidemill_types::file_id::only_movable(77)]);
+}
