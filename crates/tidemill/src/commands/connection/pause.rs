@@ -6,7 +6,7 @@ use tidemill_flow::schedule::instant_ms;
 use tidemill_node::clock;
 use tidemill_proto::convert::timestamp;
 use tidemill_sdk::api::{self, ApplyResourceRequest, DeleteResourceRequest, Resource};
-use tidemill_types::{Timestamp, duration::FlowDuration};
+use tidemill_types::{Timestamp, duration::FlowDuration, limits::CONNECTION_PAUSE_MS_MAX};
 
 use super::Named;
 use crate::{
@@ -36,6 +36,7 @@ pub struct Pause {
     #[arg(
         long = "for",
         value_name = "DURATION",
+        value_parser = length,
         required_unless_present = "until"
     )]
     time: Option<FlowDuration>,
@@ -85,6 +86,17 @@ impl Pause {
     }
 }
 
+/// Checks `--for` here, because the error of the server names only the end.
+fn length(text: &str) -> Result<FlowDuration, String> {
+    let time = text
+        .parse::<FlowDuration>()
+        .map_err(|error| error.to_string())?;
+    match time.ms {
+        1_000..=CONNECTION_PAUSE_MS_MAX => Ok(time),
+        _ => Err("must be between 1s and 30d".to_owned()),
+    }
+}
+
 fn moment(text: &str) -> Result<Timestamp, &'static str> {
     let ms = instant_ms(text).map_err(|_| "must be a moment such as 2027-03-27T06:00:00Z")?;
     Ok(Timestamp::from_millis(ms))
@@ -110,4 +122,13 @@ pub async fn resume(context: &Context, Named { name }: Named) -> Result<(), Fail
     context
         .output
         .answer(json!({ "name": name, "changed": changed }), text)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn pause_lasts_from_a_second_to_thirty_days() {
+        let allowed = ["0s", "1s", "30d", "31d"].map(|text| super::length(text).is_ok());
+        assert_eq!(allowed, [false, true, true, false]);
+    }
 }
