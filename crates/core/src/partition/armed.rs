@@ -214,10 +214,9 @@ impl Partition {
             &plan,
             command.without_workers,
         )?;
-        let state_ids = match known {
-            Some(known) => self.state_ids_again((id, last), (known.state_ids, &plan), rows)?,
-            None => self.state_ids_after((id, last), (command.version, &command.document), rows)?,
-        };
+        let own = (&*command.document, known.map(|known| known.state_ids));
+        let state_ids =
+            self.state_ids_after((id, last), own, (command.version, command.activation), rows)?;
         let plan = with_state_ids(plan, &state_ids);
         // If another version is armed, this one replaces it. The same schedule just continues, so that no occurrence is
         // lost that is delayed by its jitter or waits for the previous execution.

@@ -19,24 +19,34 @@ use crate::write_buffer::{Damage, Rows};
 type StateIds = BTreeMap<String, String>;
 
 impl Partition {
-    /// Returns the state ids for a version that this partition does not know yet. `last` is the version that was armed last, or 0.
+    /// Returns the state ids for a version that is armed or tried. `last` is the version that was armed last, or 0. `own` are the ids from
+    /// an earlier start of the version. They count only for nodes that `last` lacks: the others may have moved another state since.
+    /// `start` must differ for each call.
     pub(super) fn state_ids_after(
         &mut self,
         (flow, last): (FlowId, u32),
-        (version, document): (u32, &[u8]),
+        (document, own): (&[u8], Option<StateIds>),
+        start: (u32, u64),
         rows: &dyn Rows,
     ) -> Result<StateIds, Damage> {
         if self.level < Feature::RenamedNodes.level() {
             return Ok(StateIds::new());
         }
         let Some(before) = self.intact_version(flow, last, rows)? else {
-            return Ok(StateIds::new());
+            return Ok(own.unwrap_or_default());
         };
         self.spend(fuel_of_bytes(before.document.len() + document.len()));
-        let ids = before.state_ids;
+        let mut ids = before.state_ids;
         let (Ok(old), Ok(new)) = (read_document(&before.document), read_document(document)) else {
-            return Ok(ids);
+            return Ok(own.unwrap_or(ids));
         };
+        if let Some(own) = own {
+            let present: BTreeSet<&str> = old.graph.nodes.iter().map(|node| &*node.id).collect();
+            let returning = new.graph.nodes.iter().map(|node| &*node.id);
+            for node in returning.filter(|node| !present.contains(node)) {
+                ids.insert(node.to_owned(), state_id(&own, node).to_owned());
+            }
+        }
         let mut with_state = BTreeSet::new();
         let nodes = new.graph.nodes.iter();
         for node in nodes.filter(|node| runs_code(node) || keeps_place(node)) {
@@ -47,25 +57,7 @@ impl Partition {
             }
         }
         let renamed = renamed_nodes(&old, &new, |node| with_state.contains(node));
-        Ok(follow(&ids, &renamed, [&old, &new], version))
-    }
-
-    /// Returns the state ids for a version that is armed again, as in a rollback. Its own nodes keep theirs, because its executions may
-    /// still run. It also passes on those of `last`, for a later version that has these nodes again.
-    pub(super) fn state_ids_again(
-        &self,
-        (flow, last): (FlowId, u32),
-        (mut ids, plan): (StateIds, &Plan),
-        rows: &dyn Rows,
-    ) -> Result<StateIds, Damage> {
-        let own: BTreeSet<&str> = plan.nodes.iter().map(|node| &*node.id).collect();
-        let later = self.intact_version(flow, last, rows)?.unwrap_or_default();
-        let absent = later
-            .state_ids
-            .into_iter()
-            .filter(|(node, _)| !own.contains(&**node));
-        ids.extend(absent.take(FLOW_NODES_MAX.saturating_sub(ids.len())));
-        Ok(ids)
+        Ok(follow(&ids, &renamed, [&old, &new], start))
     }
 
     /// Returns the row of a version, unless it is missing or damaged. A start is also the repair of a damaged row.
@@ -99,7 +91,7 @@ fn follow(
     known: &StateIds,
     renamed: &BTreeMap<&str, &str>,
     documents: [&FlowDocument; 2],
-    version: u32,
+    (version, activation): (u32, u64),
 ) -> StateIds {
     let [before, present]: [BTreeSet<&str>; 2] =
         documents.map(|document| document.graph.nodes.iter().map(|node| &*node.id).collect());
@@ -112,7 +104,7 @@ fn follow(
         let id = match taken.insert(wanted.to_owned()) {
             true => wanted.to_owned(),
             // No id of a node contains this character.
-            false => format!("{node}\0{version}"),
+            false => format!("{node}\0{version}.{activation}"),
         };
         ids.insert(node.to_owned(), id);
     }

@@ -85,7 +85,8 @@ impl Partition {
         let mut row = flow.row;
         row.trials += 1;
         let version = FIRST_TRIAL_VERSION + row.trials;
-        let state_ids = self.state_ids_after((id, row.version), (version, &document), rows)?;
+        let state_ids =
+            self.state_ids_after((id, row.version), (&document, None), (version, 0), rows)?;
         let plan = with_state_ids(plan, &state_ids);
         self.plans.insert(id, version, plan, &document);
         let (scope, request_id) = (start.scope.clone(), start.request_id.clone());

@@ -142,6 +142,27 @@ fn renamed_and_edited_node_finds_its_state_after_a_rollback() {
 }
 
 #[test]
+fn version_that_starts_again_continues_with_the_state_of_the_last_one() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(&side_by_side(&[("a", "f")]));
+    for (version, node, state) in [
+        (1, ("a", "f"), ""),
+        (1, ("a", "f"), "1"),
+        // The engineer renames and edits the node, goes back, and does one after the other.
+        (2, ("b", "g"), ""),
+        (1, ("a", "f"), "2"),
+        (3, ("b", "f"), "3"),
+        (2, ("b", "g"), "4"),
+        // Here, the last step renames the node to an id that it had before.
+        (4, ("c", "h"), ""),
+        (5, ("c", "f"), "1"),
+        (1, ("a", "f"), "2"),
+    ] {
+        assert_eq!(bench.count_in(flow, version, &[node]), [state], "{version}");
+    }
+}
+
+#[test]
 fn running_step_and_its_renamed_node_share_one_state() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(&side_by_side(&[("a", "f")]));
