@@ -41,6 +41,8 @@ use crate::{
 const ITEMS_DROPPED: &str = "ITEMS_DROPPED";
 /// The code for the `timeout` of any other execution.
 const TIMED_OUT: &str = "TIMED_OUT";
+/// The code for a step that waits for the answer to a request that may not have arrived.
+pub(super) const UNCONFIRMED: &str = "REQUEST_UNCONFIRMED";
 
 /// The watches of a flow by the names of their alerts, each with the time at which it is in `Alerts::due`.
 type Watches = BTreeMap<Arc<str>, (WatchRow, Option<Timestamp>)>;
@@ -77,6 +79,28 @@ impl Alerts {
             execution.row.has_told_of_doubt = execution.step_that_may_have_acted().is_some();
             self.note_end(id, execution);
         }
+    }
+
+    /// Notes a step that waits for the answer to a request that may not have arrived.
+    pub fn note_unconfirmed(&mut self, id: StepId, execution: &Execution) {
+        let row = &execution.row;
+        let is_of_notice = row
+            .parent
+            .as_ref()
+            .is_some_and(|parent| parent.is_of_notice);
+        if !self.of_tenant.contains_key(&row.tenant) || row.is_trial() || is_of_notice {
+            return;
+        }
+        let failure = Failure {
+            execution: id.execution,
+            node: execution
+                .node(execution.steps[&id.step].node)
+                .id
+                .to_string(),
+            code: UNCONFIRMED.to_owned(),
+        };
+        self.ended
+            .push((row.flow, Arc::clone(&execution.plan), Some(failure)));
     }
 
     /// Notes the end of an execution, or the dead steps of a running one. Without alerts, this costs nothing.

@@ -11,7 +11,7 @@ use tidemill_types::{ExecutionId, StepId, error::is_outcome_unknown, limits::RED
 
 use super::{
     Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows, cancel::fingerprint,
-    repair::verb, respond::empty_reply, timers::SLICE_PAUSE_MS,
+    repair::verb, respond::empty_reply, timers::SLICE_PAUSE_MS, wait_for::waits_unconfirmed,
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
@@ -62,9 +62,11 @@ impl Partition {
         }
         let row = &self.executions[id].row;
         let state = row.state;
+        // A step that still waits must be named, because its request may have arrived.
+        let may_ask_again = row.awaiting_answer > 0 && !steps.is_empty() && repair.is_none();
         // Other items may wait for days, which must not hold up the repair of this one.
         let is_running = state == ExecutionState::Running
-            && row.dead > 0
+            && (row.dead > 0 || may_ask_again)
             && row.ending.is_none()
             && row.redrive.is_none()
             && expected_ended_at.is_none();
@@ -99,6 +101,14 @@ impl Partition {
                 .get(number)
                 .is_some_and(|step| step.state == StepState::Dead)
         };
+        let asks_again = |number: &u32| {
+            may_ask_again
+                && execution
+                    .steps
+                    .get(number)
+                    .is_some_and(|step| waits_unconfirmed(step))
+        };
+        let unconfirmed: Vec<u32> = steps.iter().copied().filter(asks_again).collect();
         if steps.is_empty() {
             steps = execution
                 .steps
@@ -106,7 +116,11 @@ impl Partition {
                 .copied()
                 .filter(|number| is_dead(number))
                 .collect();
-        } else if let Some(step) = steps.iter().copied().find(|number| !is_dead(number)) {
+        } else if let Some(step) = steps
+            .iter()
+            .copied()
+            .find(|number| !is_dead(number) && !asks_again(number))
+        {
             return Err(Rejection::StepNotDead {
                 execution: id,
                 step,
@@ -135,6 +149,15 @@ impl Partition {
         self.stop_skipping(Culprit::Execution(id));
         if !is_running {
             self.reopen(id);
+        }
+        for step in unconfirmed {
+            self.end_unconfirmed_wait(
+                StepId {
+                    execution: id,
+                    step,
+                },
+                &scope.actor,
+            );
         }
         self.executions[id].row.has_told_of_dead = false;
         self.touch(id);

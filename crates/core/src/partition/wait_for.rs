@@ -16,7 +16,7 @@ use tidemill_types::{
     limits::ERROR_MESSAGE_BYTES_MAX,
 };
 
-use super::{Partition, SYSTEM, cut, failure::bounded, steps::error};
+use super::{Partition, SYSTEM, alerts::UNCONFIRMED, cut, failure::bounded, steps::error};
 use crate::{
     command::{ADDRESS_KEY_PREFIX, CompleteTask, CompletionStatus, Outcome, ServedOutcome},
     write_buffer::{Damage, Rows},
@@ -28,6 +28,11 @@ const OUTCOME_UNKNOWN: &str = "HTTP_OUTCOME_UNKNOWN";
 /// Returns true if a step has no attempt that runs, and waits for its answer. Its flow node must have `waitFor`.
 pub(super) fn awaits_answer(step: &StepRow) -> bool {
     step.state == StepState::Running && step.due_at.is_some()
+}
+
+/// Returns true if a step waits for the answer to a request that may not have arrived.
+pub(super) fn waits_unconfirmed(step: &StepRow) -> bool {
+    awaits_answer(step) && !step.has_asked
 }
 
 impl Partition {
@@ -131,14 +136,38 @@ impl Partition {
             step: id,
             kind: TimerKind::Wait,
         });
+        let (execution, step) = self.executions.step(id);
+        let mut detail = "";
+        if waits_unconfirmed(step) {
+            // Otherwise, a question that nobody has got would look like an open one for days.
+            self.alerts.note_unconfirmed(id, execution);
+            detail = UNCONFIRMED;
+        }
         self.record_step(
             id,
             NewRecord {
+                detail,
                 number: due.as_millis().unsigned_abs(),
                 ..NewRecord::of(kind::STEP_WAITING, actor)
             },
         );
         self.ask_for_signal(id, rows)
+    }
+
+    /// Makes a step dead for which [`waits_unconfirmed`] is true, so that a redrive sends its request again. Its error stays, because it
+    /// says what protects that request.
+    pub(super) fn end_unconfirmed_wait(&mut self, id: StepId, actor: &str) {
+        self.take_out(id);
+        self.change_step(id, |step| {
+            (step.state, step.due_at) = (StepState::Dead, None)
+        });
+        self.record_step(
+            id,
+            NewRecord {
+                detail: OUTCOME_UNKNOWN,
+                ..NewRecord::of(kind::STEP_DEAD, actor)
+            },
+        );
     }
 
     /// Fails a step whose time for an answer is over. Its timer is already removed.

@@ -7,7 +7,7 @@ use tidemill_types::{
 };
 
 use super::{
-    ITEMS_DROPPED, TIMED_OUT,
+    ITEMS_DROPPED, TIMED_OUT, UNCONFIRMED,
     watch::{Notice, OTHER, SILENT, State},
 };
 
@@ -48,10 +48,17 @@ pub(super) fn message(
         .map(|id| format!("{console}/executions/{id}"));
     let redrive = execution
         .as_ref()
-        .filter(|_| code != ITEMS_DROPPED && code != TIMED_OUT)
+        .filter(|_| ![ITEMS_DROPPED, TIMED_OUT, UNCONFIRMED].contains(&code.as_str()))
         .map(|id| format!("tidemill execution redrive {id}"));
     let mut lines = vec![format!("{subject}.")];
-    if let Some(id) = &execution {
+    if let Some(id) = execution.as_ref().filter(|_| code == UNCONFIRMED) {
+        lines.extend([
+            format!("Steps since {since} that wait for an answer, although their request may not have arrived: {count}"),
+            format!("The first one: {}", link.as_ref().unwrap_or(id)),
+            format!("To list all of them: tidemill journal tail --flow {flow_id} | grep {UNCONFIRMED}"),
+            format!("Ask the other system. To send the request again: tidemill execution redrive {id} --step NUMBER"),
+        ]);
+    } else if let Some(id) = &execution {
         lines.push(format!("Failed executions since {since}: {count}"));
         lines.push(format!("The first one: {}", link.as_ref().unwrap_or(id)));
         if may_have_acted(code) {
@@ -66,7 +73,7 @@ pub(super) fn message(
             None => "It was cancelled or has timed out. Look which items the other system lacks. To get them again, set the place back with `tidemill flow place`.".to_owned(),
         });
     }
-    if let Some(id) = first.filter(|_| notice.state == State::StillFailing) {
+    if let Some(id) = first.filter(|_| notice.state == State::StillFailing && code != UNCONFIRMED) {
         lines.push(
             "Executions are removed when their retention ends, so the first one may be gone."
                 .to_owned(),

@@ -291,6 +291,23 @@ fn change_of_an_alert_compiles_no_flows_of_other_tenants() {
 }
 
 #[test]
+fn notice_tells_of_a_step_that_waits_although_its_request_may_not_have_arrived() {
+    for (code, told) in [
+        (
+            "HTTP_OUTCOME_UNKNOWN",
+            &["failing REQUEST_UNCONFIRMED 1"][..],
+        ),
+        ("", &[]),
+    ] {
+        let mut watched = Watched::new(Alert::default());
+        watched.bench.serve_http();
+        let asks = watched.bench.arm("{name: asks, graph: {nodes: [{id: a, componentId: http, function: request, connection: c, fields: {method: POST}, waitFor: {}}]}}");
+        watched.run(asks, code);
+        assert_eq!(watched.told(0), told);
+    }
+}
+
+#[test]
 fn notice_waits_a_day_for_its_flow() {
     let mut watched = Watched::new(Alert::default());
     let notify = watched.notify.take();

@@ -64,7 +64,7 @@ impl Bench {
         }
     }
 
-    fn serve_http(&mut self) {
+    pub(super) fn serve_http(&mut self) {
         self.send(PartitionCommand::Session(SessionUpdate {
             tenant: TenantId::ALL,
             serves: vec![("http".into(), "".into())],
@@ -209,6 +209,35 @@ fn failed_request_is_retried_and_one_with_an_unknown_outcome_waits() {
     assert_eq!(error.code, "WAIT_OUTCOME_UNKNOWN");
     bench.send(redrive(id, "again".into()));
     assert_eq!(bench.grants.len(), 1, "a person has decided to ask again");
+}
+
+#[test]
+fn waiting_step_can_be_redriven_only_while_its_request_is_unconfirmed() {
+    let mut bench = Bench::new();
+    bench.serve_http();
+    let step = bench.asking(HTTP, "within: 1h");
+    let again = |request_id: &str| {
+        PartitionCommand::Redrive(RedriveExecution {
+            scope: Scope::open(),
+            execution: step.execution,
+            steps: vec![0],
+            request_id: request_id.into(),
+            expected_ended_at: None,
+        })
+    };
+    let first = bench.take();
+    let unknown = error_with("HTTP_OUTCOME_UNKNOWN", "");
+    bench.complete(first.task, Outcome::Failure(unknown));
+    assert!(bench.ask(redrive(step.execution, "all".into())).is_err());
+    bench.advance(1_800_000);
+    bench.send(again("1"));
+    let second = bench.take();
+    assert_eq!(second.address_since, first.address_since);
+    bench.succeed(second.task, &[]);
+    assert!(bench.ask(again("2")).is_err());
+    // The time of the first wait no longer counts.
+    bench.advance(1_800_000);
+    assert_eq!(bench.execution(step.execution).awaiting_answer, 1);
 }
 
 #[test]
