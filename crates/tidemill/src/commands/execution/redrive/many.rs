@@ -397,7 +397,7 @@ impl Total {
             value[key][code] = json!(count);
             let (steps, code) = (counted(*count, "step"), printable(&shell_word(code)));
             context.output.note(format!(
-                "Left out {steps} that {advice} add --error {code}."
+                "Left out {steps} that {advice} add --error {code}. Use --flow and --node to choose among them."
             ));
         }
         let (executions, steps) = (
