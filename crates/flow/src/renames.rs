@@ -1,6 +1,6 @@
 //! Finds the nodes that a new version has only renamed, so that they keep their node states.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::{Builtin, keeps_place, python::runs_code};
 /// Returns the former id of each renamed node that can have a node state, by its new id.
 ///
 /// A node counts as renamed if it is the only one that now does what exactly one other id did: it has the same function, connection and
-/// fields. So ids can also be swapped. With other fields, it may read another table, for which the place would be wrong.
+/// fields. So ids can also be swapped or passed on. With other fields, it may read another table, for which the place would be wrong.
 ///
 /// Code may also change, because its settings belong to the flow. So may a node with `new`, if it still reads the same items. Then one id
 /// must be gone, and one must be new. `has_state` says whether that one has a state from an earlier version, which it keeps.
@@ -25,9 +25,23 @@ pub fn renamed_nodes<'a>(
     let mut renamed = pairs(&gone, &added, |node| {
         Some(json!(definition(node)).to_string())
     });
-    let former: BTreeSet<&str> = renamed.values().copied().collect();
     let [before, after] = [old, new].map(by_id);
-    gone.retain(|node| !former.contains(&*node.id) && !after.contains_key(&*node.id));
+    // An id that stays was edited, unless it both gives and gets a state. Otherwise, the copy of a node would take its state away.
+    let mut given: BTreeMap<&str, &str> = renamed.iter().map(|(to, from)| (*from, *to)).collect();
+    let mut doubtful: Vec<&str> = renamed.keys().copied().collect();
+    while let Some(to) = doubtful.pop() {
+        let Some(&from) = renamed.get(to) else {
+            continue;
+        };
+        let loses = after.contains_key(from) && !renamed.contains_key(from);
+        if loses || (before.contains_key(to) && !given.contains_key(to)) {
+            renamed.remove(to);
+            given.remove(from);
+            doubtful.push(from);
+            doubtful.extend(given.get(to));
+        }
+    }
+    gone.retain(|node| !given.contains_key(&*node.id) && !after.contains_key(&*node.id));
     added.retain(|node| {
         !renamed.contains_key(&*node.id) && !before.contains_key(&*node.id) && !has_state(&node.id)
     });
@@ -164,7 +178,11 @@ mod tests {
                 "b:new:1 c:new:2",
                 &[("b", "a"), ("c", "b")],
             ),
-            ("a:new:1", "b:new:1 a:new:2", &[("b", "a")]),
+            ("a:new:1", "b:new:1 a:new:2", &[]),
+            ("b:new:1 a:new:2", "a:new:1", &[]),
+            ("a:code:2 b:code:1", "a:code:3 b:code:2", &[]),
+            ("a:w:1 b:w:2", "a:w:0 b:w:1 c:w:2", &[]),
+            ("c:w:1 b:w:2", "c:w:0 b:w:1 a:w:2", &[]),
             ("a:code:1", "used:code:1", &[("used", "a")]),
             ("a:code:1", "used:code:2", &[]),
             ("a:code:1", "a:code:2", &[]),

@@ -20,7 +20,7 @@ type StateIds = BTreeMap<String, String>;
 
 impl Partition {
     /// Returns the state ids for a version that is armed or tried. `last` is the version that was armed last, or 0. `own` are the ids from
-    /// an earlier start of the version. They count only for nodes that `last` lacks: the others may have moved another state since.
+    /// an earlier start of the version. They count for nodes that `last` lacks, and for states that it still uses. Other states are stale.
     /// `start` must differ for each call.
     pub(super) fn state_ids_after(
         &mut self,
@@ -40,11 +40,20 @@ impl Partition {
         let (Ok(old), Ok(new)) = (read_document(&before.document), read_document(document)) else {
             return Ok(own.unwrap_or(ids));
         };
-        if let Some(own) = own {
-            let present: BTreeSet<&str> = old.graph.nodes.iter().map(|node| &*node.id).collect();
-            let returning = new.graph.nodes.iter().map(|node| &*node.id);
-            for node in returning.filter(|node| !present.contains(node)) {
-                ids.insert(node.to_owned(), state_id(&own, node).to_owned());
+        let mut kept = BTreeMap::new();
+        if let Some(own) = &own {
+            let present = node_ids(&old);
+            let in_use: BTreeSet<String> = present
+                .iter()
+                .map(|node| state_id(&ids, node).to_owned())
+                .collect();
+            for node in node_ids(&new) {
+                let id = state_id(own, node);
+                if in_use.contains(id) {
+                    kept.insert(node, id);
+                } else if !present.contains(node) {
+                    ids.insert(node.to_owned(), id.to_owned());
+                }
             }
         }
         let mut with_state = BTreeSet::new();
@@ -57,7 +66,10 @@ impl Partition {
             }
         }
         let renamed = renamed_nodes(&old, &new, |node| with_state.contains(node));
-        Ok(follow(&ids, &renamed, [&old, &new], start))
+        let renamed = renamed
+            .into_iter()
+            .map(|(to, from)| (to, state_id(&ids, from)));
+        Ok(follow(&ids, [kept, renamed.collect()], [&old, &new], start))
     }
 
     /// Returns the row of a version, unless it is missing or damaged. A start is also the repair of a damaged row.
@@ -86,21 +98,31 @@ fn state_id<'a>(ids: &'a StateIds, node: &'a str) -> &'a str {
     ids.get(node).map_or(node, String::as_str)
 }
 
-/// Turns the state ids of the first document into those of the second one.
+fn node_ids(document: &FlowDocument) -> BTreeSet<&str> {
+    document.graph.nodes.iter().map(|node| &*node.id).collect()
+}
+
+/// Turns the state ids of the first document into those of the second one. `kept` and `renamed` have the state ids that nodes want.
 fn follow(
     known: &StateIds,
-    renamed: &BTreeMap<&str, &str>,
+    [kept, renamed]: [BTreeMap<&str, &str>; 2],
     documents: [&FlowDocument; 2],
     (version, activation): (u32, u64),
 ) -> StateIds {
-    let [before, present]: [BTreeSet<&str>; 2] =
-        documents.map(|document| document.graph.nodes.iter().map(|node| &*node.id).collect());
-    // If two nodes want one state, a renamed one gets it, or else the one that has had it last.
+    let [before, present] = documents.map(node_ids);
+    // If two nodes want one state, the one with the better claim gets it.
     let mut nodes = Vec::from_iter(present.iter().copied());
-    nodes.sort_by_key(|node| (!renamed.contains_key(node), !before.contains(node)));
+    nodes.sort_by_key(|node| {
+        (
+            !kept.contains_key(node),
+            !renamed.contains_key(node),
+            !before.contains(node),
+        )
+    });
     let (mut ids, mut taken) = (known.clone(), BTreeSet::new());
     for node in nodes {
-        let wanted = state_id(known, renamed.get(node).unwrap_or(&node));
+        let wanted = kept.get(node).or_else(|| renamed.get(node)).copied();
+        let wanted = wanted.unwrap_or_else(|| state_id(known, node));
         let id = match taken.insert(wanted.to_owned()) {
             true => wanted.to_owned(),
             // No id of a node contains this character.

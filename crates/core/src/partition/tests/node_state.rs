@@ -104,11 +104,14 @@ fn renamed_node_keeps_its_state_through_all_later_versions() {
         bench.count_in(flow, 6, &[("a", "g"), ("c", "f")]),
         ["2", "6"]
     );
+    // In a rollback, the first node gets its state back, although another one has had its id.
+    assert_eq!(bench.count_in(flow, 1, &[("a", "f")]), ["7"]);
+    assert_eq!(bench.count_in(flow, 3, &[("c", "f")]), ["8"]);
     // A new leader reads the ids from the row of the version.
     bench.fail_over();
     bench.worker(1, 9);
     bench.start(flow, json!(1));
-    assert!(bench.grants.iter().any(|grant| grant.node_state == "7"));
+    assert!(bench.grants.iter().any(|grant| grant.node_state == "9"));
 }
 
 #[test]
@@ -120,7 +123,9 @@ fn states_follow_their_nodes_when_ids_are_swapped_or_passed_on() {
         (2, [("a", "f"), ("b", "g")], ["1", ""]),
         (3, [("a", "g"), ("b", "f")], ["1", "2"]),
         (4, [("b", "g"), ("c", "f")], ["2", "3"]),
-        (5, [("b", "h"), ("d", "g")], ["", "3"]),
+        // `b` was copied and edited, so it keeps its state. A rollback does not give it that of the copy.
+        (5, [("b", "h"), ("d", "g")], ["3", ""]),
+        (4, [("b", "g"), ("c", "f")], ["4", "4"]),
     ] {
         assert_eq!(bench.count_in(flow, version, &nodes), states, "{version}");
     }
