@@ -119,7 +119,10 @@ fn new_files(
     let end = now + took_ms;
     let mut page = Page::new(call, NEW_ITEMS_MAX);
     // The new place is built from the listing, so it forgets the files that are gone.
-    let mut after = Place::default();
+    let mut after = Place {
+        pattern: Some(place::mark_of(pattern)),
+        ..Place::default()
+    };
     for (name, state) in files {
         let path = pattern.sibling(name);
         let mark = place::mark(&path, state);
@@ -129,12 +132,14 @@ fn new_files(
             .get(&mark)
             .map_or(end, |since| end.min(*since));
         let is_still = now.saturating_sub(since) >= still.ms;
-        if skips_all || before.returned.contains(&mark) || (is_still && page.offer(&path, state)?) {
+        let is_known = before.returned.contains(&mark) || before.earlier.contains(&mark);
+        if skips_all || is_known || (is_still && page.offer(&path, state)?) {
             after.returned.insert(mark);
         } else {
             after.waiting.insert(mark, since);
         }
     }
+    after.keep_earlier(&before);
     let place = Some(after.to_json()).filter(|place| Some(place) != call.place.as_ref());
     Ok(Reply {
         place,

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tidemill_connector::Fault;
+use tidemill_types::limits::FILES_LISTED_MAX;
 
 use crate::{faults, store::State};
 
@@ -16,12 +17,20 @@ use crate::{faults, store::State};
 pub type Mark = [u8; 8];
 
 const WAITING_BYTES: usize = 14;
+/// These times among the waiting marks stand for [`Place::earlier`] and [`Place::pattern`]. Older releases reject further members, but
+/// just drop such marks.
+const EARLIER: u64 = 0;
+const PATTERN: u64 = 1;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Place {
     pub returned: BTreeSet<Mark>,
     /// When each version was first listed, in milliseconds since 1970.
     pub waiting: BTreeMap<Mark, u64>,
+    /// The mark of the `path` that was listed. `None` if an older release has listed it.
+    pub pattern: Option<Mark>,
+    /// Files that were returned for another `path`. They must not come again after a rollback.
+    pub earlier: BTreeSet<Mark>,
 }
 
 #[derive(Deserialize)]
@@ -32,11 +41,26 @@ struct Stored {
 }
 
 pub fn mark(path: &str, state: &State) -> Mark {
-    let hash = Sha256::digest(format!("{path}\0{}", state.fingerprint()));
+    mark_of(&format!("{path}\0{}", state.fingerprint()))
+}
+
+pub fn mark_of(text: &str) -> Mark {
+    let hash = Sha256::digest(text);
     std::array::from_fn(|index| hash[index])
 }
 
 impl Place {
+    /// Takes over the files that this listing cannot know about, as far as they fit beside its own.
+    pub fn keep_earlier(&mut self, before: &Self) {
+        let has_changed = before.pattern.is_some() && before.pattern != self.pattern;
+        let returned = before.returned.iter().filter(|_| has_changed);
+        let unseen = returned
+            .chain(&before.earlier)
+            .filter(|mark| !self.returned.contains(*mark));
+        let room = FILES_LISTED_MAX.saturating_sub(self.returned.len() + self.waiting.len());
+        self.earlier = unseen.take(room).copied().collect();
+    }
+
     pub fn from_json(value: &Value) -> Result<Self, Fault> {
         Self::decode(value).ok_or_else(|| {
             let message =
@@ -54,19 +78,26 @@ impl Place {
         else {
             return None;
         };
-        let waiting = waiting.iter().map(|&[mark @ .., a, b, c, d, e, f]| {
-            (mark, u64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
-        });
-        Some(Self {
+        let mut place = Self {
             returned: returned.iter().copied().collect(),
-            waiting: waiting.collect(),
-        })
+            ..Self::default()
+        };
+        for &[mark @ .., a, b, c, d, e, f] in waiting {
+            match u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) {
+                EARLIER => _ = place.earlier.insert(mark),
+                PATTERN => place.pattern = Some(mark),
+                since => _ = place.waiting.insert(mark, since),
+            }
+        }
+        Some(place)
     }
 
     pub fn to_json(&self) -> Value {
         let returned: Vec<u8> = self.returned.iter().flatten().copied().collect();
         let mut waiting = Vec::new();
-        for (mark, since) in &self.waiting {
+        let earlier = self.earlier.iter().map(|mark| (mark, &EARLIER));
+        let pattern = self.pattern.iter().map(|mark| (mark, &PATTERN));
+        for (mark, since) in self.waiting.iter().chain(earlier).chain(pattern) {
             waiting.extend(
                 mark.iter()
                     .copied()
@@ -80,8 +111,6 @@ impl Place {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_types::limits::FILES_LISTED_MAX;
-
     use super::*;
 
     #[test]
@@ -91,6 +120,8 @@ mod tests {
         let place = Place {
             returned: BTreeSet::from([[7; 8]]),
             waiting: waiting.collect(),
+            pattern: Some([8; 8]),
+            earlier: BTreeSet::from([[9; 8]]),
         };
         assert!(place.to_json().to_string().len() < 250 * 1024);
         assert_eq!(Place::from_json(&place.to_json()), Ok(place));

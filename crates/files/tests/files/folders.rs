@@ -78,6 +78,18 @@ async fn share_that_is_not_mounted_forgets_nothing() {
 }
 
 #[tokio::test]
+async fn files_do_not_come_again_after_a_version_with_another_pattern() {
+    let (_folder, rig) = start().await;
+    rig.write("a.csv", "").await;
+    let (place, mut returned) = (&mut None, Vec::new());
+    for path in ["*.csv", "*.cvs", "*.cvs", "*.txt", "*.csv", "*.csv"] {
+        let fields = json!({"path": path, "new": {"from": "start", "still": "0s"}});
+        returned.extend(rig.poll(&fields, place, 0).await.0);
+    }
+    assert_eq!(returned, ["a.csv"]);
+}
+
+#[tokio::test]
 async fn change_that_is_not_idempotent_leaves_the_next_file_alone() {
     let (_folder, rig) = start().await;
     let mut call = rig.call("delete", json!({"path": "a"}));
