@@ -284,6 +284,12 @@ impl Reading {
                     format!("{:?}", self.zone?.from_utc_datetime(&utc).naive_local()).into(),
                 );
             }
+            // MariaDB would compare the time of day too, and skip this day.
+            (Kind::Date, Some((time, has_offset))) => {
+                let zone = self.zone.filter(|_| has_offset);
+                let local = zone.map_or(time, |zone| zone.from_utc_datetime(&time).naive_local());
+                return Some(format!("{:?}", local.date()).into());
+            }
             // The databases have times that no calendar has.
             (_, None) if kind.is_time() => {
                 text.ends_with("infinity") || text.ends_with(" BC") || text.contains("-00")
@@ -483,4 +489,20 @@ fn checked(place: Vec<Value>) -> Result<Value, Fault> {
         return Err(fault::too_large(message));
     }
     Ok(place)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn place_with_a_time_of_day_begins_at_that_day_of_a_date_column() {
+        let new = json!({"by": ["day"], "from": "start", "zone": "America/New_York"});
+        let new = New::deserialize(new).expect("valid");
+        let reading = Reading::check(new, &Call::default(), Dialect::MySql).expect("valid");
+        for place in ["2026-12-01", "2026-12-01 10:00", "2026-12-02T02:00:00Z"] {
+            let typed = reading.typed_value(&place.into(), Kind::Date);
+            assert_eq!(typed, Some("2026-12-01".into()), "{place}");
+        }
+    }
 }
