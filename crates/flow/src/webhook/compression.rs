@@ -17,21 +17,30 @@ pub(super) fn decompressed(
 ) -> Result<Option<(Headers, Bytes)>, WebhookError> {
     let coding = headers.get("content-encoding").unwrap_or_default();
     let coding = coding.trim().to_ascii_lowercase();
+    // `Gzip` reads to the end by itself.
+    let mut rest = if coding == "deflate" { &body[..] } else { &[] };
     let reader: Box<dyn Read + '_> = match coding.as_str() {
         "gzip" | "x-gzip" => Box::new(Gzip::new(body)),
-        "deflate" if is_zlib(body) => Box::new(ZlibDecoder::new(&body[..])),
-        "deflate" => Box::new(DeflateDecoder::new(&body[..])),
+        "deflate" if is_zlib(body) => Box::new(ZlibDecoder::new(&mut rest)),
+        "deflate" => Box::new(DeflateDecoder::new(&mut rest)),
         _ => return Ok(None),
     };
     let mut bytes = Vec::new();
+    let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
+    // One byte more than allowed shows that the body is too large.
+    let mut reader = reader.take(limit.saturating_add(1));
     if !body.is_empty() {
-        let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-        // One byte more than allowed shows that the body is too large.
-        let read = reader.take(limit.saturating_add(1)).read_to_end(&mut bytes);
+        let read = reader.read_to_end(&mut bytes);
         read.map_err(|error| WebhookError::Bad(format!("the body is not {coding}: {error}")))?;
     }
     if bytes.len() > bytes_max {
         return Err(WebhookError::TooLargeDecompressed { bytes_max });
+    }
+    drop(reader);
+    if !rest.is_empty() {
+        return Err(WebhookError::Bad(
+            "the body is not deflate: it goes on after the end of its stream".into(),
+        ));
     }
     bytes.shrink_to_fit();
     let headers = headers.without(&["content-encoding", "content-length"]);

@@ -33,6 +33,8 @@ fn compressed_bodies_are_decompressed() {
     let mut deflate = DeflateEncoder::new(Vec::new(), Compression::fast());
     deflate.write_all(text).expect("written");
     let (zlib, deflate) = (zlib.finish(), deflate.finish());
+    let twice = zlib.as_ref().expect("compressed").repeat(2);
+    assert_eq!(status(&encoded("deflate", "application/json", twice)), 400);
     let members = [gzip(b"{\"a\":"), gzip(b" 1.10}")].concat();
     for (coding, body) in [
         ("gzip", gzip(text)),
