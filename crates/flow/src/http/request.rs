@@ -125,7 +125,8 @@ pub(super) fn request(
         body: None,
     };
     if let Some(query) = &fields.query {
-        call.query = pairs(query, &mut scope).map_err(|error| error.below("query"))?;
+        call.query =
+            query_of(query, fields.method, &mut scope).map_err(|error| error.below("query"))?;
     }
     if let Some(headers) = &fields.headers {
         call.headers = headers_of(headers, &mut scope).map_err(|error| error.below("headers"))?;
@@ -234,6 +235,29 @@ fn change(call: &mut HttpCall, next: &Value, scope: &Scope<'_>) -> Result<(), In
         call.body = Some(body.map_err(|error| error.below("body"))?);
     }
     Ok(())
+}
+
+/// Returns the query of the first request. Without its filter, a request that changes something could change everything.
+fn query_of(
+    field: &Field,
+    method: &str,
+    scope: &mut Scope<'_>,
+) -> Result<Vec<(String, String)>, Invalid> {
+    let members = field.members(scope)?;
+    let is_empty = |value: &Value| {
+        value
+            .as_array()
+            .is_some_and(|items| items.iter().all(Value::is_null))
+    };
+    if !["GET", "HEAD"].contains(&method)
+        && let Some((name, _)) = members.iter().find(|(_, value)| is_empty(value))
+    {
+        let reason = format!(
+            "is an empty list, so the {method} would lack this parameter: return null if it is optional, or give the edge a condition"
+        );
+        return Err(Invalid::new(reason).below(name));
+    }
+    pairs_of(members.iter().map(|(name, value)| (name, value)))
 }
 
 /// Returns the names and values of a query or a form. A list repeats its name.

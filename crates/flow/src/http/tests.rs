@@ -52,6 +52,24 @@ fn body(fields: Value, data: &Value) -> Result<(String, String), String> {
 }
 
 #[test]
+fn empty_list_does_not_take_the_filter_from_a_request_that_changes_something() {
+    for (method, ids, is_sent) in [
+        ("DELETE", json!([]), false),
+        ("DELETE", json!([null]), false),
+        ("DELETE", json!([1]), true),
+        ("DELETE", json!(null), true),
+        ("GET", json!([]), true),
+    ] {
+        let fields = json!({"method": method, "query": {"id": "{% ids %}"}});
+        assert_eq!(
+            call(fields, &json!({ "ids": ids })).is_ok(),
+            is_sent,
+            "{method} {ids}"
+        );
+    }
+}
+
+#[test]
 fn sample_node_becomes_a_request() {
     let fields = json!({
         "method": "POST",
