@@ -48,6 +48,22 @@ impl Partition {
         let Outcome::Failure(error) = outcome else {
             return outcome;
         };
+        let is_final = error.fatal || self.is_last_attempt(id);
+        if self.executions.step(id).1.asks_again
+            && is_final
+            && !HTTP_SUCCEEDED.contains(&error.code.as_str())
+        {
+            // A 409 or a 401 says nothing about the first request.
+            let message = format!(
+                "the first request may have arrived, and the second one failed with {}: {}",
+                error.code, error.message
+            );
+            return Outcome::Failure(ErrorRow {
+                code: OUTCOME_UNKNOWN.into(),
+                message,
+                ..error
+            });
+        }
         Outcome::Failure(match self.is_last_attempt(id) && self.has_wait_for(id) {
             true => self.with_doubt(id, error),
             false => error,
@@ -130,6 +146,7 @@ impl Partition {
         self.change_step(id, |step| {
             step.due_at = Some(due);
             step.answer = None;
+            step.asks_again = false;
         });
         self.add_timer(Timer {
             due,
@@ -159,7 +176,8 @@ impl Partition {
     pub(super) fn end_unconfirmed_wait(&mut self, id: StepId, actor: &str) {
         self.take_out(id);
         self.change_step(id, |step| {
-            (step.state, step.due_at) = (StepState::Dead, None)
+            (step.state, step.due_at) = (StepState::Dead, None);
+            step.asks_again = true;
         });
         self.record_step(
             id,

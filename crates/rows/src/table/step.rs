@@ -199,6 +199,8 @@ stored! {
         /// If the step has read a page of a file that is not its last one, or comes from such a page: a hash that identifies the file.
         /// Otherwise 0.
         unread_file: u64 = 59,
+        /// A redrive has interrupted the wait of the step, to send a request again that may have arrived already.
+        asks_again: bool = 60,
     }
 }
 

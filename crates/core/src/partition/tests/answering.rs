@@ -230,6 +230,10 @@ fn waiting_step_can_be_redriven_only_while_its_request_is_unconfirmed() {
     bench.complete(first.task, Outcome::Failure(unknown));
     assert!(bench.ask(redrive(step.execution, "all".into())).is_err());
     bench.advance(1_800_000);
+    bench.send(again("0"));
+    let rejected = bench.take().task;
+    bench.complete(rejected, Outcome::Failure(error_with("HTTP_STATUS", "409")));
+    assert_eq!(bench.execution(step.execution).awaiting_answer, 1);
     bench.send(again("1"));
     let second = bench.take();
     assert_eq!(second.address_since, first.address_since);
