@@ -230,6 +230,9 @@ pub fn execution(execution: &Execution) -> Value {
         value["waits_for_turn"] = json!(true);
         value["waits_behind"] = json!(execution.waits_behind);
     }
+    if execution.steps_unconfirmed > 0 {
+        value["steps_unconfirmed"] = json!(execution.steps_unconfirmed);
+    }
     if execution.steps_waiting > 0 {
         value["steps_waiting"] = json!(execution.steps_waiting);
     }

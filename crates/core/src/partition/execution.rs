@@ -28,7 +28,7 @@ use super::{
     budget::{Unwritten, fuel_of_rows},
     held_pages::{EARLIER_PAGE_FAILED, Lists},
     joins::{count_at, holds_joins},
-    wait_for::awaits_answer,
+    wait_for::{awaits_answer, waits_unconfirmed},
 };
 use crate::{
     DecideError,
@@ -549,6 +549,7 @@ impl Partition {
         let (was_live, was_dead) = (step.state.is_live(), step.state == StepState::Dead);
         let (was_waiting, was_asking) = (is_waiting(step), awaits_answer(step));
         let (details_before, held) = (details_bytes(step), holds_joins(&execution.plan, step));
+        let was_unconfirmed = was_asking && !step.has_asked;
         change(step);
         let details = details_bytes(step);
         // `touch` sets this revision below.
@@ -563,8 +564,10 @@ impl Partition {
         count(&mut execution.row.dead, was_dead, is_dead);
         count(&mut execution.waiting, was_waiting, is_waiting(step));
         if execution.plan.nodes[step.node as usize].wait_for.is_some() {
-            let asking = &mut execution.row.awaiting_answer;
-            count(asking, was_asking, awaits_answer(step));
+            let row = &mut execution.row;
+            count(&mut row.awaiting_answer, was_asking, awaits_answer(step));
+            let others = row.unconfirmed.saturating_sub(was_unconfirmed.into());
+            row.unconfirmed = others + u32::from(waits_unconfirmed(step));
         }
         count_at(&mut execution.live_at, step.node, was_live, is_live);
         let holds = holds_joins(&execution.plan, step);

@@ -167,6 +167,7 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         steps_live: row.live,
         steps_dead: row.dead,
         steps_waiting: row.awaiting_answer,
+        steps_unconfirmed: row.unconfirmed.min(row.awaiting_answer),
         revision: row.revision,
         trace: has_trace.then_some(v1::TraceContext {
             traceparent: row.traceparent,

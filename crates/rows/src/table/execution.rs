@@ -196,6 +196,8 @@ stored! {
         cursor_node: Option<u32> = 44,
         /// Number of steps that wait for an answer, after their attempt.
         awaiting_answer: u32 = 45,
+        /// Number of these steps whose request may not have arrived. An older leader does not count them.
+        unconfirmed: u32 = 55,
         /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because
         /// a redrive needs the key.
         turn: Option<TurnRow> = 50,

@@ -55,7 +55,7 @@ pub(super) fn message(
         lines.extend([
             format!("Steps since {since} that wait for an answer, although their request may not have arrived: {count}"),
             format!("The first one: {}", link.as_ref().unwrap_or(id)),
-            format!("To list all of them: tidemill journal tail --flow {flow_id} | grep {UNCONFIRMED}"),
+            format!("This list marks all of them: tidemill execution list {flow_id} --waiting --limit 0"),
             format!("Ask the other system. To send the request again: tidemill execution redrive {id} --step NUMBER"),
         ]);
     } else if let Some(id) = &execution {

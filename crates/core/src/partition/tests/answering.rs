@@ -233,12 +233,13 @@ fn waiting_step_can_be_redriven_only_while_its_request_is_unconfirmed() {
     bench.send(again("0"));
     let rejected = bench.take().task;
     bench.complete(rejected, Outcome::Failure(error_with("HTTP_STATUS", "409")));
-    assert_eq!(bench.execution(step.execution).awaiting_answer, 1);
+    assert_eq!(bench.execution(step.execution).unconfirmed, 1);
     bench.send(again("1"));
     let second = bench.take();
     assert_eq!(second.address_since, first.address_since);
     bench.succeed(second.task, &[]);
     assert!(bench.ask(again("2")).is_err());
+    assert_eq!(bench.execution(step.execution).unconfirmed, 0);
     // The time of the first wait no longer counts.
     bench.advance(1_800_000);
     assert_eq!(bench.execution(step.execution).awaiting_answer, 1);

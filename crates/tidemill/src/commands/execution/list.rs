@@ -127,6 +127,9 @@ fn table(executions: &[Execution]) -> Table {
                 _ if run.state() == ExecutionState::Running && run.steps_dead > 0 => {
                     format!("has {}", counted(run.steps_dead.into(), "dead step")).into()
                 }
+                _ if run.steps_unconfirmed > 0 => {
+                    "waits, but its request may not have arrived".into()
+                }
                 0 if run.error_code.is_empty() => run.reason.as_str().into(),
                 0 => format!("{}: {} at {}", run.reason, run.error_code, run.failed_node).into(),
                 1 => "waits for an answer".into(),
