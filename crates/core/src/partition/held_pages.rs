@@ -22,6 +22,8 @@ use super::{
 const CALLS_PER_STEP: u32 = 100;
 /// Each call after a join carries this many files at most.
 const ABANDONED_FILES_MAX: usize = 100;
+/// A step carries this many files of earlier reads at most. Only a loop has so many reads in a row.
+const OUTER_FILES_MAX: usize = 8;
 
 /// The code of a step for a further page that has died, because an earlier page is dead.
 pub(super) const EARLIER_PAGE_FAILED: &str = "EARLIER_PAGE_FAILED";
@@ -32,6 +34,14 @@ pub(super) type HeldPages = BTreeMap<(u32, u32), VecDeque<(StepId, QueueRow)>>;
 /// Returns whether steps wait for the pages of a node, or its pages for other steps.
 pub(super) fn has_order(node: &PlanNode) -> bool {
     node.has_pages && (node.loses_its_file || !node.page_waits_for.is_empty())
+}
+
+/// Adds a file to those that the steps after this one must not have removed.
+pub(super) fn add_unread_file(step: &mut StepRow, file: u64) {
+    let outer = std::mem::replace(&mut step.unread_file, file);
+    if outer != 0 && step.outer_files.len() < OUTER_FILES_MAX {
+        step.outer_files.push(outer);
+    }
 }
 
 /// The numbers of the steps of an execution that come from lists with an order, by list and flow node. Each file of a folder is a list
@@ -90,6 +100,7 @@ impl Execution {
         let parent = self.row.parent.as_ref();
         let mut files = parent.map_or_default(|parent| parent.unread_files.clone());
         files.extend((step.unread_file != 0).then_some(step.unread_file));
+        files.extend(&step.outer_files);
         // The step on the error edge itself has a list, so it can have the file moved away.
         if step.list == 0 {
             files.extend(&self.row.abandoned_files);
@@ -204,10 +215,7 @@ impl Partition {
         if file == 0 {
             return;
         }
-        // A file that an earlier node still reads matters more.
-        if step.unread_file == 0 {
-            self.change_step(id, |step| step.unread_file = only_movable(file));
-        }
+        self.change_step(id, |step| add_unread_file(step, only_movable(file)));
         let files = &mut self.executions[id.execution].row.abandoned_files;
         if list != 0 && files.len() < ABANDONED_FILES_MAX {
             files.push(file);

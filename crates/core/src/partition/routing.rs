@@ -176,9 +176,9 @@ impl Partition {
                     arrivals.push(input);
                     self.touch(id);
                 } else if self.count_iteration(id, target) {
-                    self.add_step(id, target, vec![input], source);
+                    self.add_step(id, target, vec![input], source.clone());
                 } else {
-                    self.add_step_over_loop_limit(id, target, input, source);
+                    self.add_step_over_loop_limit(id, target, input, source.clone());
                 }
             }
         }

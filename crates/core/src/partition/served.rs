@@ -18,6 +18,7 @@ use super::{
     Partition,
     complete::with_targets,
     failure::{LEASES_LOST, TIMEOUT, bounded},
+    held_pages::add_unread_file,
     steps::{Source, error},
 };
 use crate::{
@@ -198,7 +199,7 @@ impl Partition {
         // Only the messages of this page inherit its file. The next page may be the last one.
         let file = if is_table { unread_file(&place) } else { 0 };
         if file != 0 {
-            self.change_step(id, |step| step.unread_file = file);
+            self.change_step(id, |step| add_unread_file(step, file));
         }
         if self.return_messages(id, with_targets(messages), node_state, actor) {
             let next = self.create_step(id.execution, node, inputs, source);
@@ -211,7 +212,9 @@ impl Partition {
             self.queue_page(next);
         } else if file != 0 {
             // A redrive reads this page again, and then creates the next one from this step.
-            self.change_step(id, |step| step.unread_file = source.unread_file);
+            self.change_step(id, |step| {
+                (step.unread_file, step.outer_files) = (source.unread_file, source.outer_files)
+            });
         }
         CompletionStatus::Accepted
     }

@@ -23,17 +23,19 @@ use super::{
 use crate::command::FlowFailure;
 
 /// The values that a step inherits from the one that it comes from. The first steps and joins inherit nothing.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Source {
     list: u32,
     pub unread_file: u64,
+    pub outer_files: Vec<u64>,
 }
 
 impl Source {
-    pub const fn of(step: &StepRow) -> Self {
+    pub fn of(step: &StepRow) -> Self {
         Self {
             list: step.list,
             unread_file: step.unread_file,
+            outer_files: step.outer_files.clone(),
         }
     }
 }
@@ -71,7 +73,11 @@ impl Partition {
         execution.row.bytes += STEP_BYTES;
         count_at(&mut execution.live_at, node.0, false, true);
         let from = inputs.first().map_or(0, |input| input.from_step);
-        let Source { list, unread_file } = source;
+        let Source {
+            list,
+            unread_file,
+            outer_files,
+        } = source;
         let begins_list = list == 0 && has_order(execution.node(node.0));
         // Each page moves the same file. With another time in the name of its target, a later step would miss both files.
         let own = execution.node(node.0);
@@ -80,6 +86,7 @@ impl Partition {
             first_page_at: runs_for_each_page.then_some(execution.row.started_at),
             list: if begins_list { step.step + 1 } else { list },
             unread_file,
+            outer_files,
             node: node.0,
             state: StepState::Pending,
             created_at: now,

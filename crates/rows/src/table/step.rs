@@ -199,6 +199,8 @@ stored! {
         /// If the step has read a page of a file that is not its last one, or comes from such a page: a hash that identifies the file.
         /// Otherwise 0.
         unread_file: u64 = 59,
+        /// The files of earlier nodes that were in `unread_file` before a later read has replaced them.
+        outer_files: Vec<u64> = 61,
         /// A redrive has interrupted the wait of the step, to send a request again that may have arrived already.
         asks_again: bool = 60,
     }

@@ -62,6 +62,7 @@ proptest! {
             delivered: numbers[5],
             first_page_at: times.1.map(Timestamp),
             unread_file: u64::MAX,
+            outer_files: vec![u64::MAX],
             asks_again: true,
             checkpoints: times.1.map(|_| CheckpointsRow { index: numbers[0], count: numbers[1], bytes: numbers[2] }),
             protection: u64::from(numbers[3]),

@@ -112,3 +112,20 @@ fn call_on_the_error_edge_of_a_later_page_may_only_move_the_file() {
     pair.caller.fail(second, true);
     assert_eq!(pair.remove(), [tidemill_types::file_id::only_movable(77)]);
 }
+
+#[test]
+fn file_stays_unread_while_a_later_node_reads_another_one() {
+    let lookup = IMPORT.replace(
+        "transform, function: jsonata, fields: {expression: $}",
+        "table, function: read, connection: f, fields: {path: b.csv}",
+    );
+    let mut pair = Pair::with_first_page(&lookup, REMOVE);
+    let mut grants = pair.caller.grants.iter();
+    let inner = grants
+        .find(|grant| &*grant.node == "map")
+        .expect("a task")
+        .task;
+    pair.caller
+        .served(inner, page(&[1], r#"{"next": 2, "file": 88}"#));
+    assert_eq!(pair.remove(), [88, 77]);
+}
