@@ -49,7 +49,7 @@ fn writes_to(component: Builtin, node: &FlowNode) -> bool {
 
 /// Returns whether a late page could undo the work of the pages after it or get the wrong place in a list, or the
 /// author has asked for one step at a time.
-fn needs_order(node: &FlowNode) -> bool {
+pub(crate) fn needs_order(node: &FlowNode) -> bool {
     // The called flow may do any of these things.
     let gets_whole_page =
         node.component_id == Builtin::Subflow.component() && !node.fields.contains_key("each");
