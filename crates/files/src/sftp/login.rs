@@ -52,6 +52,8 @@ impl Ssh {
         let mut config = Config::default();
         // A hostile server could otherwise open many channels.
         config.max_channels = 1;
+        // A firewall may forget an open session. After three requests without an answer it ends, and the steps get a new one.
+        config.keepalive_interval = Some(std::time::Duration::from_secs(15));
         // Servers in FIPS mode have no Curve25519.
         let nist = [
             kex::ECDH_SHA2_NISTP256,
