@@ -26,15 +26,23 @@ pub fn renamed_nodes<'a>(
         Some(json!(definition(node)).to_string())
     });
     let [before, after] = [old, new].map(by_id);
-    // An id that stays was edited, unless it both gives and gets a state. Otherwise, the copy of a node would take its state away.
+    // An id that stays with its function was edited, unless it both gives and gets a state. Otherwise, the copy of a node would take its state away.
+    let stays = |id: &str| {
+        let kinds = [&before, &after].map(|nodes| {
+            nodes
+                .get(id)
+                .map(|node| (&node.component_id, &node.function, keeps_place(node)))
+        });
+        kinds[0] == kinds[1]
+    };
     let mut given: BTreeMap<&str, &str> = renamed.iter().map(|(to, from)| (*from, *to)).collect();
     let mut doubtful: Vec<&str> = renamed.keys().copied().collect();
     while let Some(to) = doubtful.pop() {
         let Some(&from) = renamed.get(to) else {
             continue;
         };
-        let loses = after.contains_key(from) && !renamed.contains_key(from);
-        if loses || (before.contains_key(to) && !given.contains_key(to)) {
+        let loses = stays(from) && !renamed.contains_key(from);
+        if loses || (stays(to) && !given.contains_key(to)) {
             renamed.remove(to);
             given.remove(from);
             doubtful.push(from);
@@ -180,6 +188,7 @@ mod tests {
             ),
             ("a:new:1", "b:new:1 a:new:2", &[]),
             ("b:new:1 a:new:2", "a:new:1", &[]),
+            ("a:new:1 b:log:1", "a:log:1 b:new:1", &[("b", "a")]),
             ("a:code:2 b:code:1", "a:code:3 b:code:2", &[]),
             ("a:w:1 b:w:2", "a:w:0 b:w:1 c:w:2", &[]),
             ("c:w:1 b:w:2", "c:w:0 b:w:1 a:w:2", &[]),
