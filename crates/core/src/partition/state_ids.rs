@@ -69,6 +69,8 @@ impl Partition {
         let renamed = renamed
             .into_iter()
             .map(|(to, from)| (to, state_id(&ids, from)));
+        let reserved: BTreeSet<&str> = kept.values().copied().collect();
+        let renamed = renamed.filter(|(_, id)| !reserved.contains(id));
         Ok(follow(&ids, [kept, renamed.collect()], [&old, &new], start))
     }
 

@@ -167,6 +167,18 @@ fn version_that_starts_again_continues_with_the_state_of_the_last_one() {
 }
 
 #[test]
+fn node_keeps_its_own_state_in_a_rollback_if_another_one_gets_that_of_its_twin() {
+    let mut bench = Bench::with_worker(9);
+    let first = [("a", "g"), ("b", "h")];
+    let flow = bench.arm(&side_by_side(&first));
+    assert_eq!(bench.count_in(flow, 1, &first), ["", ""]);
+    assert_eq!(bench.count_in(flow, 2, &[("b", "h")]), ["1"]);
+    assert_eq!(bench.count_in(flow, 3, &[("b", "g")]), ["2"]);
+    assert_eq!(bench.count_in(flow, 4, &[("c", "g")]), ["3"]);
+    assert_eq!(bench.count_in(flow, 1, &first), ["1", "4"]);
+}
+
+#[test]
 fn running_step_and_its_renamed_node_share_one_state() {
     let mut bench = Bench::with_worker(9);
     let flow = bench.arm(&side_by_side(&[("a", "f")]));
