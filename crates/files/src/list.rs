@@ -119,8 +119,9 @@ fn new_files(
     let end = now + took_ms;
     let mut page = Page::new(call, NEW_ITEMS_MAX);
     // The new place is built from the listing, so it forgets the files that are gone.
+    let listed = format!("{}\0{}", call.endpoint()?.url, &**pattern);
     let mut after = Place {
-        pattern: Some(place::mark_of(pattern)),
+        pattern: Some(place::mark_of(&listed)),
         ..Place::default()
     };
     for (name, state) in files {

@@ -27,9 +27,9 @@ pub struct Place {
     pub returned: BTreeSet<Mark>,
     /// When each version was first listed, in milliseconds since 1970.
     pub waiting: BTreeMap<Mark, u64>,
-    /// The mark of the `path` that was listed. `None` if an older release has listed it.
+    /// The mark of the `baseUrl` and the `path` that were listed. `None` if an older release has listed them.
     pub pattern: Option<Mark>,
-    /// Files that were returned for another `path`. They must not come again after a rollback.
+    /// Files that were returned for another `baseUrl` or `path`. They must not come again after a rollback.
     pub earlier: BTreeSet<Mark>,
 }
 

@@ -86,6 +86,12 @@ async fn files_do_not_come_again_after_a_version_with_another_pattern() {
         let fields = json!({"path": path, "new": {"from": "start", "still": "0s"}});
         returned.extend(rig.poll(&fields, place, 0).await.0);
     }
+    let fields = json!({"path": "*.csv", "new": {"from": "start", "still": "0s"}});
+    let (_other_folder, other) = start().await;
+    other.write("b.txt", "").await;
+    for rig in [&other, &rig] {
+        returned.extend(rig.poll(&fields, place, 0).await.0);
+    }
     assert_eq!(returned, ["a.csv"]);
 }
 
