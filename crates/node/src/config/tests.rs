@@ -589,12 +589,12 @@ fn allowed_folders_contain_no_archive_authority_or_components() {
 
 #[test]
 fn allowed_folders_contain_no_file_with_a_secret() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, "secret").expect("written");
-    let (path, folder) = (file.path().display(), std::env::temp_dir());
+    let own = tempfile::tempdir().expect("a folder");
+    let (path, folder) = (format!("{}/secret", own.path().display()), own.path());
+    std::fs::write(&path, "secret").expect("written");
     let secrets = format!("[webhook.secrets]\nshop = {{ file = '{path}' }}");
     let text = format!("{MINIMAL}[files]\nfolders = {folder:?}\n{secrets}");
     let error = parse(&text).expect("allowed").check_folders(None);
     let error = error.expect_err("rejected").to_string();
-    assert!(error.contains(&path.to_string()), "{error}");
+    assert!(error.contains(&path), "{error}");
 }
