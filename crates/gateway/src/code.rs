@@ -218,7 +218,7 @@ fn answer(
 }
 
 /// Reads a stored document.
-pub(crate) fn document(text: &str) -> CheckResult<FlowDocument> {
+fn document(text: &str) -> CheckResult<FlowDocument> {
     let value = serde_json::from_str(text).map_err(damaged)?;
     parse_value(&value).map_err(|problems| damaged(format!("it has problems: {problems:?}")))
 }

@@ -5,7 +5,7 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply, SetPlace},
 };
-use tidemill_flow::renamed_nodes;
+use tidemill_flow::{parse_value, renamed_nodes};
 use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     route::Origin,
@@ -27,7 +27,7 @@ use tidemill_types::{
 use tonic::{Code, Status};
 
 use super::{HomeFlow, deploy::document, find_home};
-use crate::{Call, Caller, Found, Leader, answer, code};
+use crate::{Call, Caller, Found, Leader, answer};
 
 /// The codes for a document that is gone, is hidden from the caller, or is no longer valid.
 const WITHOUT_DOCUMENT: [Code; 3] = [
@@ -94,7 +94,9 @@ async fn former_id(caller: &Caller, flow: &str, node: &str) -> Result<Option<Str
     }
     let find = || {
         // A draft may have problems.
-        Ok(code::document(&flow.document).ok().and_then(|draft| {
+        let draft = serde_json::from_str(&flow.document).ok();
+        let draft = draft.and_then(|draft| parse_value(&draft).ok());
+        Ok(draft.and_then(|draft| {
             Some((*renamed_nodes(&last, &draft, |_| false).get(node)?).to_owned())
         }))
     };
