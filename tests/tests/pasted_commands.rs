@@ -12,6 +12,7 @@ const CHECKED: &[(&str, &str)] = &[
     // The server makes these ids, numbers and options.
     ("core/src/catalog/authors.rs", "revision"),
     ("core/src/catalog/deploy.rs", "remedy"),
+    ("core/src/partition/alerts/text.rs", "flow_id"),
     ("core/src/partition/alerts/text.rs", "options"),
     ("core/src/rejection.rs", "deployment"),
     ("core/src/rejection.rs", "kind"),
