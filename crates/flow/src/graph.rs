@@ -35,6 +35,22 @@ impl Digraph {
         reached
     }
 
+    /// Returns for each node its position in a breadth-first search from the nodes that have no edge from another one.
+    /// It is `usize::MAX` for nodes that the search does not reach.
+    pub fn ranks(&self) -> Vec<usize> {
+        let is_root = |node: &usize| self.previous[*node].iter().all(|from| from == node);
+        let mut queue: VecDeque<usize> = (0..self.next.len()).filter(is_root).collect();
+        let (mut ranks, mut found) = (vec![usize::MAX; self.next.len()], 0);
+        while let Some(node) = queue.pop_front() {
+            if ranks[node] == usize::MAX {
+                ranks[node] = found;
+                found += 1;
+                queue.extend(&self.next[node]);
+            }
+        }
+        ranks
+    }
+
     /// Returns the nodes from which this one can be reached, in ascending order. Includes the node itself only if it is
     /// in a cycle.
     pub fn upstream(&self, node: usize) -> Vec<usize> {
@@ -139,6 +155,7 @@ mod tests {
         assert!(graph.shortest_cycle(0).is_empty());
         assert_eq!(graph.upstream(4), [0, 1, 2, 3, 4]);
         assert!(graph.upstream(0).is_empty());
+        assert_eq!(graph.ranks(), [0, 2, 3, 4, 5, 1]);
         assert_eq!(graph.reachable([3]), [false, true, true, true, true, false]);
     }
 

@@ -49,7 +49,7 @@ fn writes_to(component: Builtin, node: &FlowNode) -> bool {
 
 /// Returns whether a late page could undo the work of the pages after it or get the wrong place in a list, or the
 /// author has asked for one step at a time.
-pub(crate) fn needs_order(node: &FlowNode) -> bool {
+fn needs_order(node: &FlowNode) -> bool {
     // The called flow may do any of these things.
     let gets_whole_page =
         node.component_id == Builtin::Subflow.component() && !node.fields.contains_key("each");
@@ -150,13 +150,17 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
 /// Sets [`PlanNode::page_waits_for`] of each node with pages. `written` has the same nodes as `nodes`.
 pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdge]) {
     order_removals(written, nodes, edges);
+    if !nodes.iter().any(|node| node.has_pages) {
+        return;
+    }
+    let ends = |edge: &PlanEdge| (edge.source.index(), edge.target.index());
+    let ranks = Digraph::new(nodes.len(), edges.iter().map(ends)).ranks();
     // Items run side by side anyway, a wait would hold each page for days, and a removal waits for the pages.
     let keeps_order = |edge: &&PlanEdge| {
         let target = &nodes[edge.target.index()];
         !has_items(&written[edge.source.index()]) && !target.waits() && !target.is_held_removal()
     };
-    let edges = edges.iter().filter(keeps_order);
-    let edges = edges.map(|edge| (edge.source.index(), edge.target.index()));
+    let edges = edges.iter().filter(keeps_order).map(ends);
     let all = 0..nodes.len();
     let forward = Digraph::new(all.len(), edges.clone());
     let backward = Digraph::new(all.len(), edges.map(|(source, target)| (target, source)));
@@ -167,9 +171,11 @@ pub(crate) fn order_pages(written: &[FlowNode], nodes: &mut [PlanNode], edges: &
             continue;
         }
         let reached = forward.reachable([at]);
-        // In a loop, the next page could wait for a page that waits for it.
+        // Two nodes with pages in one loop would wait for each other, so only the first one waits.
         let is_later = |other: usize| {
-            other != at && reached[other] && (cycles[at].is_none() || cycles[other] != cycles[at])
+            let is_in_loop = cycles[at].is_some() && cycles[other] == cycles[at];
+            let waits_too = is_in_loop && nodes[other].has_pages && ranks[other] <= ranks[at];
+            other != at && reached[other] && !waits_too
         };
         let ordered = all
             .clone()

@@ -6,7 +6,7 @@ use tidemill_types::flow::{FlowDocument, FlowNode, Join, On};
 
 use crate::Builtin;
 use crate::graph::Digraph;
-use crate::pages::{has_pages, needs_order, replaces_one_file};
+use crate::pages::{has_pages, replaces_one_file};
 use crate::problem::{Problem, child, code};
 use crate::read::quoted;
 
@@ -28,7 +28,6 @@ pub(super) fn check(doc: &FlowDocument) -> Vec<Problem> {
     topology.check_roots();
     topology.check_cycles();
     topology.check_pages();
-    topology.check_pages_in_loops();
     let removals = super::removals::check(doc, &topology.edges);
     topology.problems.extend(removals);
     topology.problems
@@ -239,33 +238,6 @@ impl<'d> Topology<'d> {
         self.error(child("/graph/edges", position), code::CYCLE, message);
     }
 
-    /// Warns about nodes that need pages in order, but cannot get them so: in a loop, a page could wait for one that waits for it.
-    fn check_pages_in_loops(&mut self) {
-        let nodes = self.nodes();
-        // Pages do not wait across a wait, so such a loop keeps its order.
-        let goes_on = |node: &FlowNode| {
-            node.wait_for.is_none() && node.component_id != Builtin::Wait.component()
-        };
-        let loops = self.graph(goes_on).cyclic_components();
-        let paged: BTreeSet<_> = (0..nodes.len())
-            .filter(|at| has_pages(&nodes[*at]))
-            .filter_map(|at| loops[at])
-            .collect();
-        for (at, node) in nodes.iter().enumerate() {
-            if needs_order(node)
-                && !has_pages(node)
-                && loops[at].is_some_and(|own| paged.contains(&own))
-            {
-                let message = "gets pages in any order, because it is in one loop with the node that reads them: put a `wait` on the way back";
-                self.problems.push(Problem::warning(
-                    node_pointer(at, ""),
-                    code::CONFLICT,
-                    message,
-                ));
-            }
-        }
-    }
-
     /// Returns the graph of the nodes for which `keep` returns true.
     fn graph(&self, keep: impl Fn(&FlowNode) -> bool) -> Digraph {
         let nodes = self.nodes();
@@ -290,32 +262,4 @@ fn loss_of_pages(node: &FlowNode) -> Option<&'static str> {
         return Some("only its first message is the answer");
     }
     replaces_one_file(node).then_some("each message replaces the file")
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn write_in_the_loop_of_its_read_gets_a_warning_unless_the_way_back_waits() {
-        for (back, warnings) in [("transform", 1), ("wait", 0)] {
-            let node = |id, component, function| json!({"id": id, "componentId": component, "function": function});
-            let nodes = [
-                node("read", "table", "read"),
-                node("write", "sql", "execute"),
-                node("back", back, "f"),
-            ];
-            let edges = [("read", "write"), ("write", "back"), ("back", "read")]
-                .map(|(source, target)| json!({"source": source, "target": target}));
-            let document = crate::parse_value(&json!({"graph": {"nodes": nodes, "edges": edges}}))
-                .expect("a document");
-            let problems = check(&document);
-            let found = problems
-                .iter()
-                .filter(|one| one.message.contains("in any order"));
-            assert_eq!(found.count(), warnings, "{back}");
-        }
-    }
 }

@@ -184,6 +184,40 @@ fn page_of_a_folder_does_not_block_the_pages_of_its_files() {
 }
 
 #[test]
+fn pages_keep_their_order_in_a_loop_also_if_it_has_two_nodes_with_pages() {
+    let mut bench = Bench::new();
+    // The order of the nodes in the file must not decide which one waits.
+    let flow = bench.arm(&format!(
+        "name: h
+graph:
+  nodes:
+    - {{id: c, {UPSERT}}}
+    - {{id: b, componentId: table, function: read}}
+    - {{id: a, componentId: file, function: list, connection: f, loop: {{maxIterations: 2}}}}
+    - {{id: s, componentId: log, function: write}}
+  edges: [{{source: s, target: a}}, {{source: a, target: b}}, {{source: b, target: c}}, {{source: c, target: a, on: error}}]
+"
+    ));
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    for (node, place) in [
+        ("a", "files"),
+        ("b", "rows"),
+        ("c", ""),
+        ("b", ""),
+        ("a", ""),
+    ] {
+        assert_eq!(bench.granted_nodes(), [node]);
+        let task = bench.take().task;
+        match place {
+            "" => bench.succeed(task, &[]),
+            place => drop(bench.served(task, page(&[1], place))),
+        }
+    }
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
+}
+
+#[test]
 fn pages_keep_their_order_on_the_way_to_a_join_or_a_sub_flow() {
     let call = "componentId: subflow, function: run, fields: {flow: x}";
     for c in ["componentId: w, function: f, join: all", call] {
