@@ -1,10 +1,11 @@
-//! Warns about flows that read a table and remove its file, where the engine cannot keep all rows or cannot do what is drawn.
+//! Warns about flows that remove a file after a read or a call, where the engine cannot keep all rows or cannot do what is drawn.
 
 use std::collections::BTreeMap;
 
-use tidemill_types::flow::{FlowDocument, Join, On};
+use tidemill_types::flow::{FlowDocument, FlowNode, Join, On};
 
 use super::topology::node_pointer;
+use crate::Builtin;
 use crate::graph::Digraph;
 use crate::pages::{AfterRead, reads_of_files, removes_file};
 use crate::problem::{Problem, code};
@@ -34,6 +35,23 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
     let is_success = |edge: &(usize, usize, usize)| written[edge.2].on != On::Error;
     let (whole, successes) = (along(&|_| true), along(&is_success));
     let mut warnings = BTreeMap::new();
+    // A condition may well select the files of the calls that have succeeded.
+    let is_certain = |edge: &(usize, usize, usize)| written[edge.2].config.condition.is_none();
+    let certain = along(&|edge| is_success(edge) && is_certain(edge));
+    for edge in edges.iter().filter(|edge| is_certain(edge)) {
+        let Some((when, advice)) = risk_after_call(&nodes[edge.0], written[edge.2].on) else {
+            continue;
+        };
+        let (reached, name) = (certain.reachable([edge.1]), quoted(&nodes[edge.0].id));
+        let deletes = |at: &&usize| reached[**at] && nodes[**at].function == "delete";
+        for at in removals.iter().filter(deletes) {
+            let message = format!(
+                "it deletes the file also if the flow that {name} calls {when}, so unread rows may be lost: {advice}, \
+                 or delete the file in that flow"
+            );
+            warnings.insert(*at, message);
+        }
+    }
     for read in reads_of_files(nodes) {
         let (before, after) = (whole.upstream(read), AfterRead::of(read, nodes, &kinds));
         if after.ignores_error_edges {
@@ -80,4 +98,21 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
     }
     let warn = |(at, message)| Problem::warning(node_pointer(at, ""), code::CONFLICT, message);
     warnings.into_iter().map(warn).collect()
+}
+
+/// Returns when a message leaves a `subflow` node by such an edge although the called flow has not done its work, and what helps.
+fn risk_after_call(node: &FlowNode, on: On) -> Option<(&'static str, &'static str)> {
+    if node.component_id != Builtin::Subflow.component() {
+        return None;
+    }
+    let field = |name| node.fields.get(name);
+    let allows_failures = field("maxFailures").is_some_and(|most| *most != 0 && *most != "0%");
+    let sees_failures = || field("output").is_some_and(|own| own.to_string().contains("error"));
+    if on == On::Error {
+        Some(("has failed", "use `move`"))
+    } else if field("wait").is_some_and(|waits| *waits == false) {
+        Some(("still runs", "remove `wait: false`"))
+    } else {
+        (allows_failures && !sees_failures()).then_some(("has failed", "remove `maxFailures`"))
+    }
 }
