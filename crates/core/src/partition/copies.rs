@@ -34,6 +34,15 @@ use crate::{
 const PREFIX: &str = "anew-";
 const CONFIRM: &str = "use `tidemill execution start FLOW --like EXECUTION --request-id anew-EXECUTION-VERSION-sure`, as in docs/repair.md";
 
+/// What the copy of a called execution takes over from it.
+#[derive(Default, PartialEq)]
+pub(super) struct Inherited {
+    /// See [`ExecutionRow::lacks_caller`].
+    pub lacks_caller: bool,
+    /// See [`ExecutionRow::files_to_keep`].
+    pub files: Vec<u64>,
+}
+
 /// Returns the copy that makes the leader reject the redrive of an execution. Unlike the leader, it reads only applied rows.
 ///
 /// # Errors
@@ -74,18 +83,17 @@ impl Partition {
         })
     }
 
-    /// Rejects the start of a copy if another copy runs or has succeeded, unless the person has confirmed it. Returns whether
-    /// the copy replaces an execution whose output a caller wanted.
+    /// Rejects the start of a copy if another copy runs or has succeeded, unless the person has confirmed it.
     pub(super) fn check_new_copy(
         &mut self,
         command: &StartExecution,
         rows: &dyn Rows,
-    ) -> Result<bool, DecideError> {
+    ) -> Result<Inherited, DecideError> {
         let Some((original, rest)) = parts_of(&command.request_id) else {
-            return Ok(false);
+            return Ok(Inherited::default());
         };
         if command.trigger != ExecutionTrigger::Manual {
-            return Ok(false);
+            return Ok(Inherited::default());
         }
         let (owner, is_confirmed) = (Owner::of(&command.scope, command.flow), confirms(rest));
         // The earlier ones were checked when the last copy began.
@@ -116,7 +124,12 @@ impl Partition {
                 self.check_has_no_state(command.flow, last, rows)?;
             }
         }
-        Ok(is_for_caller)
+        let files = |row: &ExecutionRow| row.files_to_keep().to_vec();
+        let files = facts.and_then(|_| self.read_row(last, rows, files).ok()?);
+        Ok(Inherited {
+            lacks_caller: is_for_caller,
+            files: files.unwrap_or_default(),
+        })
     }
 
     /// Rejects the copy of a called execution if its flow has a node state. That may be a cursor, and the copy has no caller.
@@ -309,12 +322,21 @@ impl Partition {
 
     /// Returns `None` if the execution does not exist.
     fn facts_of(&self, id: ExecutionId, rows: &dyn Rows) -> Result<Option<Facts>, Rejection> {
+        self.read_row(id, rows, Facts::of)
+    }
+
+    fn read_row<T>(
+        &self,
+        id: ExecutionId,
+        rows: &dyn Rows,
+        read: impl FnOnce(&ExecutionRow) -> T,
+    ) -> Result<Option<T>, Rejection> {
         // The row in memory may have changes that are not written yet.
         if let Some(execution) = self.executions.get(&id) {
-            return Ok(Some(Facts::of(&execution.row)));
+            return Ok(Some(read(&execution.row)));
         }
         let row = self.writes.read::<ExecutionRow>(rows, &execution_key(id));
-        Ok(row.map_err(damaged)?.as_ref().map(Facts::of))
+        Ok(row.map_err(damaged)?.as_ref().map(read))
     }
 }
 

@@ -22,7 +22,7 @@ use super::{
 const CALLS_PER_STEP: u32 = 100;
 /// Each call after a join carries this many files at most.
 const ABANDONED_FILES_MAX: usize = 100;
-/// A step carries this many files of earlier reads at most. Only a loop has so many reads in a row.
+/// A step remembers at most this many files of earlier reads. Only a loop has so many reads in a row.
 const OUTER_FILES_MAX: usize = 8;
 
 /// The code of a step for a further page that has died, because an earlier page is dead.
@@ -97,8 +97,7 @@ impl Execution {
 
     /// Returns the files that a flow must not remove if this step calls it.
     pub(super) fn unread_files(&self, step: &StepRow) -> Vec<u64> {
-        let parent = self.row.parent.as_ref();
-        let mut files = parent.map_or_default(|parent| parent.unread_files.clone());
+        let mut files = self.row.files_to_keep().to_vec();
         files.extend((step.unread_file != 0).then_some(step.unread_file));
         files.extend(&step.outer_files);
         // The step on the error edge itself has a list, so it can have the file moved away.

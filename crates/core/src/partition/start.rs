@@ -58,14 +58,15 @@ impl Partition {
             return Err(Rejection::FlowNotActive(command.flow).into());
         };
         self.check_claim_of_copy(&command, rows)?;
-        let lacks_caller = self.check_new_copy(&command, rows)?;
+        let inherited = self.check_new_copy(&command, rows)?;
         self.check_start(&command)?;
         let reply = self.start_version(command, version, identity, rows)?;
         if let PartitionReply::Started { execution, .. } = reply
-            && lacks_caller
+            && inherited != super::copies::Inherited::default()
             && self.read_outline(execution, rows)?
         {
-            self.executions[execution].row.lacks_caller = true;
+            let row = &mut self.executions[execution].row;
+            (row.lacks_caller, row.inherited_files) = (inherited.lacks_caller, inherited.files);
             self.touch(execution);
         }
         Ok(reply)

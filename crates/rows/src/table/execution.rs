@@ -192,6 +192,9 @@ stored! {
         abandoned_files: Vec<u64> = 54,
         /// Whether it is the copy of an execution whose caller wanted its output. An older leader may drop it.
         lacks_caller: bool = 43,
+        /// For the copy of a called execution: [`ParentRow::unread_files`](super::ParentRow::unread_files) of the original. An older
+        /// leader may drop it.
+        inherited_files: Vec<u64> = 56,
         /// Index of the first flow node that has changed its node state, which may be a cursor. An older leader may drop it.
         cursor_node: Option<u32> = 44,
         /// Number of steps that wait for an answer, after their attempt.
@@ -219,6 +222,13 @@ impl ExecutionRow {
         bytes[..16].copy_from_slice(&self.journal_secret?.0);
         bytes[16..].copy_from_slice(&hash.0);
         Some(Hash::of(&bytes))
+    }
+
+    /// Returns the files that it must not remove, because a caller has not read them to their end.
+    #[must_use]
+    pub fn files_to_keep(&self) -> &[u64] {
+        let parent = self.parent.as_deref();
+        parent.map_or(&self.inherited_files, |parent| &parent.unread_files)
     }
 
     /// Returns whether its output is meant for a caller that may never get it.

@@ -383,8 +383,7 @@ impl Partition {
                     .unsettled_since
                     .map(|since| if since > now { LONG_AGO } else { since }),
                 key_seed,
-                unread_files: (execution.row.parent.as_ref())
-                    .map_or_default(|parent| parent.unread_files.clone()),
+                unread_files: execution.row.files_to_keep().to_vec(),
             }),
             bytes,
         };

@@ -1,6 +1,9 @@
 //! Tests of calls for the pages of a file.
 
-use super::{super::served::page, *};
+use super::{
+    super::{copies::start_anew, served::page},
+    *,
+};
 
 const IMPORT: &str = "name: parent
 graph:
@@ -128,4 +131,19 @@ fn file_stays_unread_while_a_later_node_reads_another_one() {
     pair.caller
         .served(inner, page(&[1], r#"{"next": 2, "file": 88}"#));
     assert_eq!(pair.remove(), [88, 77]);
+}
+
+#[test]
+fn copies_of_a_sub_flow_keep_the_files_of_its_caller() {
+    let mut pair = Pair::with_first_page(IMPORT, REMOVE);
+    pair.exchange();
+    let (flow, original) = (pair.names["child"], pair.children()[0]);
+    let mut task = pair.called.take().task;
+    for version in ["1", "2"] {
+        pair.called.fail(task, true);
+        start_anew(&mut pair.called, flow, original, version).expect("a copy");
+        let grant = pair.called.take();
+        task = grant.task;
+        assert_eq!(grant.served.expect("a task for a node").unread_files, [77]);
+    }
 }
