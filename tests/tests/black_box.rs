@@ -47,6 +47,7 @@ mod oih_sign_in;
 mod one_node;
 mod operations;
 mod overload;
+mod protected_redrives;
 mod python_run;
 mod python_worker;
 mod readiness;

@@ -32,6 +32,8 @@ pub fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]) {
         let v1::Step {
             number: _,
             checkpoints: _,
+            is_protected: _,
+            may_have_run: _,
             node: _,
             state: _,
             attempt: _,

@@ -290,6 +290,12 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     if step.checkpoints > 0 {
         value["checkpoints"] = step.checkpoints.into();
     }
+    if step.is_protected {
+        value["is_protected"] = true.into();
+    }
+    if step.may_have_run {
+        value["may_have_run"] = true.into();
+    }
     if step.waits_for_backlog {
         value["waits_for_backlog"] = true.into();
     }
@@ -376,6 +382,15 @@ pub fn absence(seen_at: Option<&Timestamp>) -> String {
 
 /// Returns for which backlog, page, pause, absent agent or answer the step waits, or else its calls, its error or its progress.
 pub fn step_remark(step: &Step) -> String {
+    let remark = state_remark(step);
+    match (step.may_have_run, remark.is_empty()) {
+        (false, _) => remark,
+        (true, true) => "an earlier attempt may have taken effect".to_owned(),
+        (true, false) => format!("an earlier attempt may have taken effect; {remark}"),
+    }
+}
+
+fn state_remark(step: &Step) -> String {
     if step.waits_for_backlog {
         return "waits for other pending steps: see `tidemill worker list`".to_owned();
     }
@@ -394,6 +409,9 @@ pub fn step_remark(step: &Step) -> String {
             agent.name,
             match agent.lacks_code {
                 true => "whose machines run no code: see `code` in agent.toml".to_owned(),
+                // The machine that has got an earlier attempt may have been removed.
+                false if step.may_have_run && agent.since.is_none() =>
+                    "which has no connected machine".to_owned(),
                 false => absence(agent.since.as_ref()),
             }
         );

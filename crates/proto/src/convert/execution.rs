@@ -194,6 +194,8 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
     let attempts = attempts(&row);
     v1::Step {
         checkpoints: row.checkpoint_count(),
+        is_protected: row.is_protected(),
+        may_have_run: row.state == StepState::Pending && (row.may_have_run || row.protection != 0),
         absent_agent: None,
         paused_connection: String::new(),
         waits_for_backlog: false,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidemill_types::{ExecutionId, StepId, Timestamp};
+use tidemill_types::{ExecutionId, StepId, Timestamp, error::is_outcome_unknown};
 
 use crate::{
     key::{self, Key, Table},
@@ -211,6 +211,16 @@ stored! {
 pub const REQUEST_SUCCEEDED: u64 = u64::MAX;
 
 impl StepRow {
+    /// Returns whether the step is dead with an unknown outcome that a redrive can find out without harm. It keeps the
+    /// protection of its request unless the error is fatal.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        let error = self.error.as_ref();
+        self.state == StepState::Dead
+            && ![0, REQUEST_SUCCEEDED].contains(&self.protection)
+            && error.is_some_and(|error| !error.fatal && is_outcome_unknown(&error.code))
+    }
+
     /// Returns the number of the message that the step receives for one of its inputs.
     #[must_use]
     pub fn message_of(&self, input: &InputRow) -> u32 {

@@ -7,7 +7,7 @@ mod oldest_first;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tidemill_sdk::api::{GetExecutionRequest, RedriveExecutionRequest, StepRepair};
-use tidemill_types::{Timestamp, error::may_have_acted};
+use tidemill_types::Timestamp;
 
 use self::many::Choice;
 pub(super) use self::many::counted;
@@ -64,7 +64,7 @@ pub struct Redrive {
     #[arg(long, requires = "skip")]
     later_pages: bool,
     /// Redrive all failed executions that match the other options. Needs --since or --error. Leaves out steps
-    /// whose outcome is unknown or whose edge has failed, unless --error names their code.
+    /// that could do their work twice, unless --error names their code.
     #[arg(long, requires = "limits")]
     failed: bool,
     /// Only steps that died of this error, such as HTTP_STATUS. Does not need --failed.
@@ -148,9 +148,8 @@ async fn check_none_hides(context: &Context, id: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let dead = many::chosen_steps(&client, &Choice::default(), id).await?;
-    let (doubtful, safe): (Vec<_>, Vec<_>) =
-        dead.iter().partition(|(_, code)| may_have_acted(code));
-    let Some((number, code)) = doubtful.first().filter(|_| !safe.is_empty()) else {
+    let (doubtful, safe): (Vec<_>, Vec<_>) = dead.iter().partition(|(_, doubt)| doubt.is_some());
+    let Some((number, Some(code))) = doubtful.first().filter(|_| !safe.is_empty()) else {
         return Ok(());
     };
     let message = format!(

@@ -1,7 +1,7 @@
 //! Redrives many failed executions: all of their dead steps, or only those that died of one error or at one flow node.
 //!
-//! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error. So does a step
-//! that has done its work, and whose messages could not continue.
+//! A step whose outcome is unknown may have taken effect. Unless the other side recognises a repetition, it runs again only if the
+//! command names its error. So does a step that has done its work, and whose messages could not continue.
 //! Trials are left out, because their drafts and test data may act on real systems. So are called executions whose
 //! callers no longer want their work.
 
@@ -202,10 +202,10 @@ async fn redrive_one(
         if is_trial && !chosen.is_empty() {
             return Ok(Redriven::Trial);
         }
-        for (number, code) in chosen {
-            match choice.error.is_none() && may_have_acted(&code) {
-                true => unknown.push(code),
-                false => steps.push(number),
+        for (number, doubt) in chosen {
+            match doubt.filter(|_| choice.error.is_none()) {
+                Some(code) => unknown.push(code),
+                None => steps.push(number),
             }
         }
         if steps.is_empty() {
@@ -264,12 +264,12 @@ fn too_many_steps(id: &str, steps: &[u32], unknown: &[String]) -> Option<Redrive
     })
 }
 
-/// Returns the numbers and the error codes of the dead steps that are chosen.
+/// Returns the numbers of the dead steps that are chosen, each with its error code if a redrive could do its work twice.
 pub(super) async fn chosen_steps(
     client: &Client,
     choice: &Choice,
     execution_id: &str,
-) -> Result<Vec<(u32, String)>, ClientError> {
+) -> Result<Vec<(u32, Option<String>)>, ClientError> {
     let mut found = Pages::new(0);
     while let Some(page) = found.next_page() {
         let request = ListStepsRequest {
@@ -283,7 +283,13 @@ pub(super) async fn chosen_steps(
             .steps
             .into_iter()
             .filter(|step| choice.has_step(step));
-        let steps = steps.map(|step| (step.number, step.error.unwrap_or_default().code));
+        let steps = steps.map(|step| {
+            let code = step.error.map(|error| error.code);
+            (
+                step.number,
+                code.filter(|code| may_have_acted(code) && !step.is_protected),
+            )
+        });
         found.add(steps.collect(), answer.next_token);
     }
     Ok(found.entries)
