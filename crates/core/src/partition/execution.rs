@@ -549,7 +549,7 @@ impl Partition {
         let (was_live, was_dead) = (step.state.is_live(), step.state == StepState::Dead);
         let (was_waiting, was_asking) = (is_waiting(step), awaits_answer(step));
         let (details_before, held) = (details_bytes(step), holds_joins(&execution.plan, step));
-        let was_unconfirmed = was_asking && !step.has_asked;
+        let was_unconfirmed = waits_unconfirmed(step);
         change(step);
         let details = details_bytes(step);
         // `touch` sets this revision below.

@@ -205,6 +205,7 @@ impl Partition {
                     step.created_at = now.max(step.created_at.plus_millis(1));
                     // Doubts about the old request must not keep the new one from being sent.
                     (step.protection, step.unsettled_since) = (0, None);
+                    step.asks_again = false;
                 }
                 // A step with `waitFor` has asked about the old data, so it must ask again.
                 step.has_asked = false;

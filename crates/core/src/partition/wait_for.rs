@@ -199,6 +199,7 @@ impl Partition {
                 "; nobody knows whether the request has arrived",
             ),
         };
+        self.change_step(id, |step| step.asks_again = !step.has_asked);
         let reason = format!("no answer came within {within}{doubt}");
         self.fail_builtin(id, error(code, reason, true));
     }

@@ -209,6 +209,9 @@ fn failed_request_is_retried_and_one_with_an_unknown_outcome_waits() {
     assert_eq!(error.code, "WAIT_OUTCOME_UNKNOWN");
     bench.send(redrive(id, "again".into()));
     assert_eq!(bench.grants.len(), 1, "a person has decided to ask again");
+    let rejected = bench.take().task;
+    bench.complete(rejected, Outcome::Failure(error_with("HTTP_STATUS", "409")));
+    assert_eq!(bench.execution(id).unconfirmed, 1);
 }
 
 #[test]
