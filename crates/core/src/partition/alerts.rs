@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_flow::{Plan, Wait};
+use tidemill_flow::{Plan, PlanNode, Wait};
 use tidemill_rows::{
     Stored as _,
     journal::{NewRecord, kind},
@@ -44,6 +44,9 @@ const TIMED_OUT: &str = "TIMED_OUT";
 /// The code for a step that waits for the answer to a request that may not have arrived.
 pub(super) const UNCONFIRMED: &str = "REQUEST_UNCONFIRMED";
 
+/// A shorter wait only delays the notice of the end.
+const LONG_MS: u64 = 10 * 60 * 1_000;
+
 /// The watches of a flow by the names of their alerts, each with the time at which it is in `Alerts::due`.
 type Watches = BTreeMap<Arc<str>, (WatchRow, Option<Timestamp>)>;
 
@@ -67,14 +70,15 @@ pub(super) struct Alerts {
 impl Alerts {
     /// Notes dead steps of a running execution once, if it may go on for days because other steps wait.
     pub fn note_dead_steps(&mut self, id: ExecutionId, execution: &mut Execution) {
-        /// A shorter wait only delays the notice of the end.
-        const LONG_MS: u64 = 10 * 60 * 1_000;
         if execution.row.dead == 0 || execution.row.has_told_of_dead {
             return;
         }
         let mut live = execution.live_at.keys().map(|node| execution.node(*node));
-        if live.any(|node| node.waits() && !matches!(node.wait, Some(Wait::DurationMs(..LONG_MS))))
-        {
+        let is_long = |node: &PlanNode| {
+            node.waits() && !matches!(node.wait, Some(Wait::DurationMs(..LONG_MS)))
+        };
+        // The notice of the end follows at once if nothing is live.
+        if (execution.row.has_long_pause && execution.row.live > 0) || live.any(is_long) {
             execution.row.has_told_of_dead = true;
             execution.row.has_told_of_doubt = execution.step_that_may_have_acted().is_some();
             self.note_end(id, execution);
@@ -214,6 +218,14 @@ fn dropped_items(execution: &Execution) -> Option<(&str, &str)> {
 }
 
 impl Partition {
+    /// Notes that a step runs again after this time. Dead steps must not stay unreported for so long.
+    pub(super) fn note_pause(&mut self, id: ExecutionId, ms: u64) {
+        if ms >= LONG_MS {
+            self.executions[id].row.has_long_pause = true;
+            self.settle(id);
+        }
+    }
+
     pub(super) fn recover_alerts(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         let partition = self.writes.partition();
         let Some(AlertsRevisionRow { revision }) =

@@ -366,6 +366,7 @@ impl Partition {
             step: id,
             kind: TimerKind::Retry,
         });
+        self.note_pause(id.execution, after_ms);
         self.record_step(
             id,
             NewRecord {

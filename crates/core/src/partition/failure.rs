@@ -75,7 +75,7 @@ impl Partition {
                     ..NewRecord::of(kind::STEP_RETRY_SCHEDULED, actor)
                 },
             );
-            return;
+            return self.note_pause(id.execution, delay_ms);
         }
         self.change_step(id, |step| {
             note_attempt(step, now, &error.code, &error.message);

@@ -185,6 +185,8 @@ stored! {
         has_told_of_dead: bool = 42,
         /// Whether they have heard of one that may have done its work.
         has_told_of_doubt: bool = 46,
+        /// Whether a step has slept or waited for a retry so long that alerts must not wait for the end. An older leader may drop it.
+        has_long_pause: bool = 57,
         /// The lists of pages that an error edge has ended before their file was read, if a later node would remove that file. Sorted.
         /// 0 stands for all lists that have ended at their first page.
         unread_lists: Vec<u32> = 47,

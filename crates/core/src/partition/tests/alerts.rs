@@ -502,3 +502,27 @@ fn later_unknown_outcome_beside_a_long_wait_gets_a_notice_of_its_own() {
         assert_eq!(watched.told(0), [format!("failing {code} 1")]);
     }
 }
+
+#[test]
+fn notice_of_a_dead_step_does_not_wait_for_a_late_retry() {
+    for (delay, order, notices) in [
+        ("1h", [true, false], 1),
+        ("1h", [false, true], 1),
+        ("1m", [true, false], 0),
+    ] {
+        let mut watched = Watched::new(Alert::default());
+        let node = format!(
+            "componentId: w, function: f, retry: {{initialDelay: {delay}, maxDelay: {delay}}}"
+        );
+        let flow = format!(
+            "{{name: two, multiRoot: true, graph: {{nodes: [{{id: a, {node}}}, {{id: b, {node}}}]}}}}"
+        );
+        let flow = watched.bench.arm(&flow);
+        watched.bench.start(flow, json!(1));
+        for is_fatal in order {
+            let task = watched.bench.take().task;
+            watched.bench.fail(task, is_fatal);
+        }
+        assert_eq!(watched.told(0).len(), notices, "{delay} {order:?}");
+    }
+}
