@@ -87,42 +87,18 @@ impl Alerts {
 
     /// Notes a step that waits for the answer to a request that may not have arrived.
     pub fn note_unconfirmed(&mut self, id: StepId, execution: &Execution) {
-        let row = &execution.row;
-        let is_of_notice = row
-            .parent
-            .as_ref()
-            .is_some_and(|parent| parent.is_of_notice);
-        if !self.of_tenant.contains_key(&row.tenant) || row.is_trial() || is_of_notice {
-            return;
-        }
-        let failure = Failure {
-            execution: id.execution,
-            node: execution
-                .node(execution.steps[&id.step].node)
-                .id
-                .to_string(),
-            code: UNCONFIRMED.to_owned(),
-        };
-        self.ended
-            .push((row.flow, Arc::clone(&execution.plan), Some(failure)));
+        let node = execution.node(execution.steps[&id.step].node);
+        self.note(id.execution, execution, Some((&node.id, UNCONFIRMED)));
     }
 
     /// Notes the end of an execution, or the dead steps of a running one. Without alerts, this costs nothing.
     pub fn note_end(&mut self, id: ExecutionId, execution: &Execution) {
         let row = &execution.row;
-        if !self.of_tenant.contains_key(&row.tenant) || row.is_trial() {
+        if !self.of_tenant.contains_key(&row.tenant) {
             return;
         }
         let cause = match row.state {
             ExecutionState::Succeeded => None,
-            // The failure of a notice must not cause the next one.
-            _ if row
-                .parent
-                .as_ref()
-                .is_some_and(|parent| parent.is_of_notice) =>
-            {
-                return;
-            }
             ExecutionState::Running => {
                 let dead = execution.step_that_may_have_acted().or(execution.cause());
                 let Some(cause) = dead.and_then(|(_, step)| node_and_code(execution, step)) else {
@@ -141,6 +117,18 @@ impl Alerts {
                 cause => cause,
             },
         };
+        self.note(id, execution, cause);
+    }
+
+    /// Notes a success, or a failure with its node and its code.
+    fn note(&mut self, id: ExecutionId, execution: &Execution, cause: Option<(&str, &str)>) {
+        let row = &execution.row;
+        // The failure of a notice must not cause the next one.
+        let parent = row.parent.as_ref();
+        let is_echo = cause.is_some() && parent.is_some_and(|parent| parent.is_of_notice);
+        if !self.of_tenant.contains_key(&row.tenant) || row.is_trial() || is_echo {
+            return;
+        }
         let failure = cause.map(|(node, code)| Failure {
             execution: id,
             node: node.to_owned(),
