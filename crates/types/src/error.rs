@@ -14,6 +14,9 @@ pub fn is_outcome_unknown(code: &str) -> bool {
 /// The code of a dead step that has accepted its answer or signal, and has failed on it.
 pub const ANSWER_USED: &str = "WAIT_ANSWER_USED";
 
+/// The code of alerts and lists for a step that waits for the answer to a request that may not have arrived.
+pub const UNCONFIRMED: &str = "REQUEST_UNCONFIRMED";
+
 /// The codes of steps that have failed after their work. The console has the same list.
 pub const FAILED_AFTER_WORK: [&str; 13] = [
     "CONDITION_FAILED",

@@ -24,6 +24,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     ExecutionId, FlowId, Scope, StepId, TenantId, Timestamp, environment::qualified,
+    error::UNCONFIRMED,
 };
 
 use self::{
@@ -41,8 +42,6 @@ use crate::{
 const ITEMS_DROPPED: &str = "ITEMS_DROPPED";
 /// The code for the `timeout` of any other execution.
 const TIMED_OUT: &str = "TIMED_OUT";
-/// The code for a step that waits for the answer to a request that may not have arrived.
-pub(super) const UNCONFIRMED: &str = "REQUEST_UNCONFIRMED";
 
 /// A shorter wait only delays the notice of the end.
 const LONG_MS: u64 = 10 * 60 * 1_000;

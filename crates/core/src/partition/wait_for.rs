@@ -11,12 +11,12 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     StepId,
-    error::{ANSWER_USED, may_have_acted},
+    error::{ANSWER_USED, UNCONFIRMED, may_have_acted},
     flow::FlowDuration,
     limits::ERROR_MESSAGE_BYTES_MAX,
 };
 
-use super::{Partition, SYSTEM, alerts::UNCONFIRMED, cut, failure::bounded, steps::error};
+use super::{Partition, SYSTEM, cut, failure::bounded, steps::error};
 use crate::{
     command::{ADDRESS_KEY_PREFIX, CompleteTask, CompletionStatus, Outcome, ServedOutcome},
     write_buffer::{Damage, Rows},

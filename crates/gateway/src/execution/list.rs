@@ -19,6 +19,7 @@ use tidemill_proto::{
 use tidemill_rows::table::{ExecutionRow, ExecutionState};
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId, Scope, Timestamp,
+    error::UNCONFIRMED,
     level::Feature,
     limits::{
         ERROR_CODE_BYTES_MAX, EXECUTION_LABEL_CHARS_MAX, FLOW_NODE_ID_CHARS_MAX,
@@ -149,6 +150,8 @@ struct Filter {
     flow: Option<FlowId>,
     states: Vec<ExecutionState>,
     error_code: String,
+    /// Whether the request has named [`UNCONFIRMED`], with which no execution fails. `error_code` is then empty.
+    is_unconfirmed: bool,
     failed_node: String,
     request_id: String,
     /// A part of the label, in lower case.
@@ -168,7 +171,8 @@ impl Filter {
             // No state means any state.
             states.extend(state);
         }
-        if request.waiting && states.is_empty() {
+        let is_unconfirmed = request.error_code == UNCONFIRMED;
+        if (request.waiting || is_unconfirmed) && states.is_empty() {
             // The index has the states, so the rows of all other executions stay unread.
             states.push(ExecutionState::Running);
         }
@@ -197,7 +201,11 @@ impl Filter {
         Ok(Self {
             flow,
             states,
-            error_code: request.error_code.clone(),
+            error_code: match is_unconfirmed {
+                true => String::new(),
+                false => request.error_code.clone(),
+            },
+            is_unconfirmed,
             failed_node: request.failed_node.clone(),
             request_id: request.request_id.clone(),
             label: request.label_contains.to_lowercase(),
@@ -231,7 +239,7 @@ impl Filter {
         let has_cause = !(self.failed_node.is_empty() && self.error_code.is_empty());
         let states = &self.states;
         let are_all = !states.is_empty() && states.iter().all(|state| state.is_unsuccessful());
-        has_cause || are_all
+        (has_cause || are_all) && !self.is_unconfirmed
     }
 }
 
@@ -239,7 +247,9 @@ fn list(rows: &Scoped<impl Rows + Sync>, filter: &Filter) -> CheckResult<ListExe
     let limit = filter.page.size;
     let execution = |listed| execution(rows.scope(), listed);
     let is_wanted = |row: &ExecutionRow| {
-        filter.has_cause(&row.failed_node, &row.error_code) && filter.has_label(rows.scope(), row)
+        filter.has_cause(&row.failed_node, &row.error_code)
+            && filter.has_label(rows.scope(), row)
+            && (!filter.is_unconfirmed || row.unconfirmed.min(row.awaiting_answer) > 0)
     };
     if !filter.request_id.is_empty() {
         let found = rows.started_by(filter.span.partition, &filter.request_id)?;

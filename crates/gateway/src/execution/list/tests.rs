@@ -71,6 +71,8 @@ impl Executions {
             request_id: format!("r{at_ms}"),
             label: format!("Order {at_ms}."),
             error_code: error_code.to_owned(),
+            awaiting_answer: (error_code == UNCONFIRMED).into(),
+            unconfirmed: (error_code == UNCONFIRMED).into(),
             failed_node: if error_code.is_empty() { "" } else { "push" }.to_owned(),
             ..ExecutionRow::default()
         };
@@ -351,4 +353,18 @@ fn filter_with_thousands_of_states_is_rejected() {
         ..ListExecutionsRequest::default()
     };
     assert!(Filter::check(&request, PartitionId::CATALOG).is_err());
+}
+
+#[test]
+fn code_of_an_unconfirmed_request_finds_running_executions() {
+    let mut partition = Executions::new(1);
+    let flow = partition.flow(TENANT, 1, None);
+    for (at_ms, code) in [(1, ""), (2, UNCONFIRMED)] {
+        partition.add(TENANT, flow, at_ms, ExecutionState::Running, code);
+    }
+    let request = ListExecutionsRequest {
+        error_code: UNCONFIRMED.into(),
+        ..request()
+    };
+    assert_eq!(all(&[partition.seen_by(TENANT, "ada")], &request).0, [2]);
 }

@@ -7,7 +7,7 @@ mod oldest_first;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tidemill_sdk::api::{GetExecutionRequest, RedriveExecutionRequest, StepRepair};
-use tidemill_types::Timestamp;
+use tidemill_types::{Timestamp, error::UNCONFIRMED};
 
 use self::many::Choice;
 pub(super) use self::many::counted;
@@ -85,6 +85,13 @@ pub struct Redrive {
 
 impl Redrive {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        if self.error.as_deref() == Some(UNCONFIRMED) {
+            let hint = "`tidemill execution list --error REQUEST_UNCONFIRMED` lists them. Ask the other system, and redrive each one with --step.";
+            return Err(Failure::usage(
+                "these steps have not failed: they still wait for their answers",
+            )
+            .hint(hint));
+        }
         let Some(execution_id) = self.execution else {
             let choice = Choice {
                 flow: self.flow.unwrap_or_default(),
