@@ -124,6 +124,14 @@ pub fn restore_partition(
     let applied = codec::decode_log_id(&row(ROW_APPLIED)?).map_err(malformed)?;
     let before = codec::decode_stored_membership(&row(ROW_MEMBERSHIP)?).map_err(malformed)?;
 
+    // The manifest of a backup does not show that its last partitions are missing.
+    let mut counts = before.membership().nodes().map(|(_, peer)| peer.partitions);
+    if let Some(count) = counts.find(|count| *count > new.partitions) {
+        let listed = new.partitions;
+        return Err(damaged(&format!(
+            "its cluster had {count} partitions, but the backup has only {listed}"
+        )));
+    }
     let id = new.member.id.0;
     let peers = before.membership().nodes();
     let former = FormerNodes {

@@ -58,6 +58,24 @@ async fn copied_partitions_begin_a_new_cluster_at_another_address() {
     };
     let data = folder.path().join("data");
     let identity = StoreIdentity::new(RESTORED, first.id);
+    let other = NodeStore::open(
+        &folder.path().join("other"),
+        &identity,
+        StoreOptions::default(),
+    )
+    .expect("new store");
+    let catalog = old[leader(&old, PartitionId::CATALOG).await].group(PartitionId::CATALOG);
+    let mut alone = StateCopy::of(&catalog, folder.path())
+        .await
+        .expect("a copy");
+    alone.complete().await.expect("undamaged");
+    let too_few = NewCluster {
+        partitions: 0,
+        ..begun_by(&first)
+    };
+    let error = restore_partition(&other, PartitionId::CATALOG, alone.path(), &too_few).err();
+    assert!(error.is_some_and(|error| error.to_string().contains("has only 0")));
+    drop((other, alone, catalog));
     let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
     for (id, copy) in &copies {
         restore_partition(&store, *id, copy.path(), &begun_by(&first)).expect("restored");
