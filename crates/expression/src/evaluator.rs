@@ -74,8 +74,8 @@ pub(crate) struct Evaluator<'a> {
     functions: Vec<Function<'a>>,
     /// A list was empty, or a filter selected none of its items.
     selected_none: bool,
-    /// The object that [`Limits::headers_at`] names.
-    headers: Option<&'a serde_json::Map<String, Json>>,
+    /// The object that [`Limits::headers_at`] names, and the variable `$headers`.
+    headers: [Option<&'a serde_json::Map<String, Json>>; 2],
 }
 
 /// Code of the error for a panic.
@@ -157,7 +157,7 @@ impl<'a> Evaluator<'a> {
             frames: Vec::new(),
             functions: Vec::new(),
             selected_none: false,
-            headers: None,
+            headers: [None; 2],
         }
     }
 
@@ -170,8 +170,10 @@ impl<'a> Evaluator<'a> {
         if let Some([variable, member]) = self.limits.headers_at
             && let Some(&(_, value)) = bindings.iter().find(|(name, _)| *name == variable)
         {
-            self.headers = value[member].as_object();
+            self.headers[0] = value[member].as_object();
         }
+        let own_headers = bindings.iter().find(|(name, _)| *name == "headers");
+        self.headers[1] = own_headers.and_then(|(_, value)| value.as_object());
         let input = Value::from_json(input);
         let mut names: Vec<(&'a str, Value<'a>)> = bindings
             .iter()

@@ -274,6 +274,8 @@ mod tests {
     fn expressions_read_every_part_of_a_message() {
         for (source, expected) in [
             ("$headers.`x-shop-topic`", json!("orders/paid")),
+            ("$headers.`X-Shop-Topic`", json!("orders/paid")),
+            ("$merge([$headers]).`X-Shop-Topic`", json!("orders/paid")),
             ("$query.page", json!("2")),
             ("$metadata.method", json!("POST")),
             (

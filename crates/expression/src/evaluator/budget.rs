@@ -75,23 +75,24 @@ impl<'a> Evaluator<'a> {
     /// object that the expression has built, such as with `$merge`. There, its value shows that a member is the header.
     pub(crate) fn member(&mut self, object: &Value<'a>, name: &str) -> Result<Value<'a>> {
         let found = self.exact_member(object, name)?;
-        let (Value::Undefined, Some(headers)) = (&found, self.headers) else {
-            return Ok(found);
-        };
-        let may_have_headers = match object {
-            Value::JsonObject(entries) => std::ptr::eq(*entries, headers),
-            other => other.is_object(),
-        };
-        if !may_have_headers {
+        if !found.is_undefined() {
             return Ok(found);
         }
-        let name = name.to_ascii_lowercase();
-        let Some(header) = headers.get(&name) else {
-            return Ok(found);
-        };
-        let member = self.exact_member(object, &name)?;
-        let is_header = self.equal(&member, &Value::from_json(header))?;
-        Ok(if is_header { member } else { found })
+        for headers in self.headers.into_iter().flatten() {
+            let may_have_headers = match object {
+                Value::JsonObject(entries) => std::ptr::eq(*entries, headers),
+                other => other.is_object(),
+            };
+            if may_have_headers
+                && let name = name.to_ascii_lowercase()
+                && let Some(header) = headers.get(&name)
+                && let member = self.exact_member(object, &name)?
+                && self.equal(&member, &Value::from_json(header))?
+            {
+                return Ok(member);
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the member with exactly this name, and charges for the lookup.
