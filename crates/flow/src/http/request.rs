@@ -125,8 +125,15 @@ pub(super) fn request(
         body: None,
     };
     if let Some(query) = &fields.query {
-        call.query =
-            query_of(query, fields.method, &mut scope).map_err(|error| error.below("query"))?;
+        call.query = query
+            .members(&mut scope)
+            .and_then(|members| {
+                query_of(
+                    members.iter().map(|(name, value)| (name, value)),
+                    fields.method,
+                )
+            })
+            .map_err(|error| error.below("query"))?;
     }
     if let Some(headers) = &fields.headers {
         call.headers = headers_of(headers, &mut scope).map_err(|error| error.below("headers"))?;
@@ -210,7 +217,7 @@ fn change(call: &mut HttpCall, next: &Value, scope: &Scope<'_>) -> Result<(), In
         let changed: Result<(), Invalid> = match (key.as_str(), value) {
             ("query", Value::Object(members)) => {
                 call.query.retain(|(known, _)| !members.contains_key(known));
-                pairs_of(members.iter()).map(|pairs| call.query.extend(pairs))
+                query_of(members.iter(), call.method).map(|pairs| call.query.extend(pairs))
             }
             ("headers", Value::Object(members)) => members.iter().try_for_each(|(name, value)| {
                 let header = header(name, value).map_err(|error| error.below(name))?;
@@ -237,27 +244,25 @@ fn change(call: &mut HttpCall, next: &Value, scope: &Scope<'_>) -> Result<(), In
     Ok(())
 }
 
-/// Returns the query of the first request. Without its filter, a request that changes something could change everything.
-fn query_of(
-    field: &Field,
+/// Returns the query of a request. Without its filter, a request that changes something could change everything.
+fn query_of<'v>(
+    members: impl Iterator<Item = (&'v String, &'v Value)> + Clone,
     method: &str,
-    scope: &mut Scope<'_>,
 ) -> Result<Vec<(String, String)>, Invalid> {
-    let members = field.members(scope)?;
     let is_empty = |value: &Value| {
         value
             .as_array()
             .is_some_and(|items| items.iter().all(Value::is_null))
     };
     if !["GET", "HEAD"].contains(&method)
-        && let Some((name, _)) = members.iter().find(|(_, value)| is_empty(value))
+        && let Some((name, _)) = members.clone().find(|(_, value)| is_empty(value))
     {
         let reason = format!(
             "is an empty list, so the {method} would lack this parameter: return null if it is optional, or give the edge a condition"
         );
         return Err(Invalid::new(reason).below(name));
     }
-    pairs_of(members.iter().map(|(name, value)| (name, value)))
+    pairs_of(members)
 }
 
 /// Returns the names and values of a query or a form. A list repeats its name.

@@ -195,6 +195,26 @@ fn next_page_is_a_url_or_has_changed_fields() {
 }
 
 #[test]
+fn request_that_changes_something_keeps_its_filter_on_each_page() {
+    let message = message(&json!({"ids": []}));
+    let later = json!({"page": 2, "next": {"query": {"id": []}}});
+    for (ids, place) in [("ids", None), ("[1]", Some(&later))] {
+        for (method, is_sent) in [("GET", true), ("DELETE", false)] {
+            let (query, pages) = (
+                json!({"id": format!("{{% {ids} %}}")}),
+                json!({"next": "{% $response.body.next %}"}),
+            );
+            let plan = plan(&json!({"method": method, "query": query, "pages": pages}));
+            let call = plan.call(&HttpInput {
+                place,
+                ..input(&message)
+            });
+            assert_eq!(call.is_ok(), is_sent, "{method} {ids}");
+        }
+    }
+}
+
+#[test]
 fn place_chooses_only_the_parts_that_next_can_return() {
     let message = message(&json!({}));
     let cursor = "($at := $response.body.at; $at ? {'query': {'at': $at, 'sort': 'id'}})";
