@@ -23,19 +23,17 @@ use tidemill_core::{
     command::CatalogCommand,
     resource::validate,
 };
-use tidemill_flow::{parse_value, python};
+use tidemill_flow::python;
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
     route::{CallKind, Origin},
-    rows::damaged,
     status::start_rejected,
     turns::{no_place, party},
 };
 use tidemill_node::clock;
 use tidemill_types::{
-    FlowId, TenantId, environment, flow::FlowDocument, language::Language, level::Feature,
-    text::url_encoded,
+    FlowId, TenantId, environment, language::Language, level::Feature, text::url_encoded,
 };
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -205,7 +203,7 @@ fn answer(
     pushed.base = pushed.base.filter(|_| request.check_only);
     pushed.node = Language::of(&request.file).id().to_owned();
     if let Some(flow) = &mut pushed.flow {
-        let draft = document(&mem::take(&mut flow.document))?;
+        let draft = crate::documents::parse(&mem::take(&mut flow.document))?;
         flow.source.clear();
         if let Ok(position) = python::code_node(&draft, &request.node) {
             pushed.node.clone_from(&draft.graph.nodes[position].id);
@@ -215,12 +213,6 @@ fn answer(
         }
     }
     Ok(pushed)
-}
-
-/// Reads a stored document.
-fn document(text: &str) -> CheckResult<FlowDocument> {
-    let value = serde_json::from_str(text).map_err(damaged)?;
-    parse_value(&value).map_err(|problems| damaged(format!("it has problems: {problems:?}")))
 }
 
 /// Encrypts the new values of secrets, because the catalog must not see them. A setting that is a secret stays one if its

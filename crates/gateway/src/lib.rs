@@ -14,6 +14,7 @@ mod code;
 mod components;
 mod connection;
 mod data_permission;
+mod documents;
 mod execution;
 mod flow;
 mod gather;

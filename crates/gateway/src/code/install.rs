@@ -139,7 +139,7 @@ fn connection(request: &PushCodeRequest, draft: &str) -> CheckResult<String> {
     if request.connection.is_some() || draft.is_empty() {
         return Ok(request.connection.clone().unwrap_or_default());
     }
-    let draft = super::document(draft)?;
+    let draft = crate::documents::parse(draft)?;
     let position = python::code_node(&draft, &request.node).ok();
     let name = position.and_then(|position| draft.graph.nodes[position].connection_name());
     Ok(name.unwrap_or_default().to_owned())

@@ -23,7 +23,7 @@ use tidemill_leader::{
 };
 use tonic::Status;
 
-use super::{document, if_found, seal_settings};
+use super::{if_found, seal_settings};
 use crate::{
     Call, Caller, Found, GatewayState, Handle, Leader, answer, resource::require_settings,
 };
@@ -36,7 +36,7 @@ impl Handle for GetCodeSettingsRequest {
             .await?
             .flow;
         let flow = flow.unwrap_or_default();
-        let draft = document(&flow.document)?;
+        let draft = crate::documents::parse(&flow.document)?;
         let node = code_node(&draft, &self.node).map_err(|reason| invalid("node", reason))?;
         let request = GetResourceRequest {
             kind: CodeSettings::INFO.name.to_owned(),

@@ -6,11 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use tidemill_api::Kind as _;
 use tidemill_core::{Catalog, Rejection, command::CatalogCommand};
-use tidemill_flow::{Builtin, canonical_json, parse_value, python, schedule::Schedule};
+use tidemill_flow::{Builtin, canonical_json, python, schedule::Schedule};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
-    rows::damaged,
     status::start_rejected,
 };
 use tidemill_proto::{
@@ -210,12 +209,7 @@ pub(super) async fn document(
         .version
         .unwrap_or_default()
         .document;
-    let parse = || {
-        let value = serde_json::from_str(&text).map_err(damaged)?;
-        parse_value(&value)
-            .map_err(|problems| AskError::Rejected(Rejection::InvalidDocument(problems)))
-    };
-    Ok(caller.compute(parse).await?)
+    Ok(caller.compute(|| crate::documents::parse(&text)).await?)
 }
 
 /// Rejects a version with functions that no worker serves in the environment, as its home partition would.
@@ -445,6 +439,8 @@ async fn compare_connection(caller: &Caller, name: &str, environments: [&str; 2]
 
 #[cfg(test)]
 mod tests {
+    use tidemill_flow::parse_value;
+
     use super::*;
 
     #[test]

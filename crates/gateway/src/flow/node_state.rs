@@ -5,7 +5,7 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply, SetPlace},
 };
-use tidemill_flow::{parse_value, renamed_nodes};
+use tidemill_flow::renamed_nodes;
 use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     route::Origin,
@@ -94,8 +94,7 @@ async fn former_id(caller: &Caller, flow: &str, node: &str) -> Result<Option<Str
     }
     let find = || {
         // A draft may have problems.
-        let draft = serde_json::from_str(&flow.document).ok();
-        let draft = draft.and_then(|draft| parse_value(&draft).ok());
+        let draft = crate::documents::parse(&flow.document).ok();
         Ok(draft.and_then(|draft| {
             Some((*renamed_nodes(&last, &draft, |_| false).get(node)?).to_owned())
         }))
