@@ -40,7 +40,7 @@ const WITH_OWN_DEBUG: [&str; 18] = [
 const FLOW_FIELDS: [&str; 2] = ["flow", "kept_signals_of"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+    let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     println!("cargo:rerun-if-changed={}", root.display());
     let mut files: Vec<PathBuf> = fs::read_dir(root.join("tidemill/v1"))?
         .map(|entry| entry.map(|entry| entry.path()))

@@ -15,7 +15,7 @@ use std::{
 const PACKED: &str = ".gz";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console/dist");
+    let root = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../console/dist");
     // Cargo runs this script at each build if it watches a folder that does not exist. If the folder cannot be created,
     // the sources are read-only, and the console stays missing.
     if fs::create_dir_all(&root).is_err() {
