@@ -16,6 +16,7 @@ use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming, transport::Channel};
 use tonic_types::StatusExt as _;
 
+mod notes;
 mod python;
 
 const WAIT: Duration = Duration::from_secs(30);

@@ -17,7 +17,7 @@ use tidemill_proto::{
     json::to_json,
     v1::{
         CodeSettings, Connection, DeployFlowRequest, DeployFlowResponse, Flow,
-        GetFlowVersionRequest, GetResourceRequest, ServedFunction,
+        GetFlowVersionRequest, GetResourceRequest, Role, ServedFunction,
     },
 };
 use tidemill_types::{
@@ -143,6 +143,7 @@ async fn notes(
         notes.push(format!("the schedule does not run here, only in: {names}"));
     }
     notes.extend(missing_settings(caller, flow, &new).await);
+    notes.extend(missing_roles(caller, &new).await);
     if !request.from.is_empty() {
         let names: BTreeSet<&str> = new
             .graph
@@ -193,6 +194,35 @@ async fn missing_settings(caller: &Caller, flow: &Flow, document: &FlowDocument)
         "the code reads settings that nobody has set in {}: {missing}",
         shown(&flow.environment)
     ))
+}
+
+/// Names the roles in `waitFor.from` that do not exist. Returns nothing if the caller may not read roles.
+async fn missing_roles(caller: &Caller, document: &FlowDocument) -> Option<String> {
+    let nodes = document.graph.nodes.iter();
+    let entries = nodes.filter_map(|node| node.wait_for.as_ref()?.get("from")?.as_array());
+    let roles: BTreeSet<&str> = entries
+        .flatten()
+        .filter_map(|entry| entry["role"].as_str())
+        .collect();
+    let mut missing = Vec::new();
+    for role in roles.into_iter().take(NAMED_MAX) {
+        let request = GetResourceRequest {
+            kind: Role::INFO.name.to_owned(),
+            name: role.to_owned(),
+        };
+        let found = answer(caller, request).await;
+        missing.extend(
+            found
+                .is_err_and(|error| error.code() == Code::NotFound)
+                .then_some(role),
+        );
+    }
+    (!missing.is_empty()).then(|| {
+        format!(
+            "it asks for answers from roles that do not exist: {}",
+            listed(&missing)
+        )
+    })
 }
 
 pub(super) async fn document(
