@@ -7,9 +7,9 @@ use tidemill_access::{self as access, enforce_everywhere, secrets::reseal_early}
 use tidemill_api::{
     Method as _,
     v1::{
-        ApplyResourceRequest, ApplyResourceResponse, DeleteResourceRequest, DeleteResourceResponse,
-        GetResourceRequest, GetResourceResponse, ListResourcesRequest, ListResourcesResponse,
-        resource::Spec,
+        Alert, ApplyResourceRequest, ApplyResourceResponse, DeleteResourceRequest,
+        DeleteResourceResponse, Flow, GetResourceRequest, GetResourceResponse, ListFlowsRequest,
+        ListResourcesRequest, ListResourcesResponse, PageRequest, resource::Spec,
     },
 };
 use tidemill_core::{
@@ -24,7 +24,8 @@ use tidemill_leader::{
     scoped::Scoped,
 };
 use tidemill_steps::Node;
-use tidemill_types::{environment, level::Feature};
+use tidemill_types::{environment, level::Feature, limits::PAGE_SIZE_MAX};
+use tonic::Status;
 
 use super::{
     call::{Call, Caller, Found, Leader},
@@ -169,6 +170,41 @@ impl Call for ApplyResourceRequest {
             notes: note.into_iter().collect(),
         })
     }
+
+    async fn finish(
+        &self,
+        _: &(),
+        caller: &Caller,
+        answer: Result<ApplyResourceResponse, Status>,
+    ) -> Result<ApplyResourceResponse, Status> {
+        let mut answer = answer?;
+        let spec = self.resource.as_ref().and_then(|own| own.spec.as_ref());
+        if let Some(Spec::Alert(alert)) = spec
+            && !alert.flows.is_empty()
+            && Box::pin(matches_no_flow(caller, alert)).await
+        {
+            let note = "So far, no flow that you see has all labels in `flows`, so this alert watches nothing.";
+            answer.notes.push(note.to_owned());
+        }
+        Ok(answer)
+    }
+}
+
+/// Returns false if the caller may not list flows, or if they need more than one page.
+async fn matches_no_flow(caller: &Caller, alert: &Alert) -> bool {
+    let request = ListFlowsRequest {
+        page: Some(PageRequest {
+            size: PAGE_SIZE_MAX,
+            token: String::new(),
+        }),
+        ..ListFlowsRequest::default()
+    };
+    let matches = |flow: &Flow| {
+        let mut labels = alert.flows.iter();
+        labels.all(|(key, value)| flow.labels.get(key) == Some(value))
+    };
+    let list = crate::answer(caller, request).await;
+    list.is_ok_and(|list| list.next_token.is_empty() && !list.flows.iter().any(matches))
 }
 
 /// Warns of private flows that an alert cannot watch after the caller has applied it. The alert has acted for `former` so far.
