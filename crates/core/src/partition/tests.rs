@@ -34,6 +34,7 @@ mod node_state;
 mod pages;
 mod places;
 mod remembering;
+mod removals;
 mod removing;
 mod repairing;
 mod repeating;
