@@ -129,20 +129,23 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
         .map(|read| (read, AfterRead::of(read, written, &edges)))
         .collect();
     for removal in all.clone().filter(removes) {
-        let (before, later) = (graph.upstream(removal), graph.reachable([removal]));
         nodes[removal].takes_bad_files = reads.iter().any(|(_, after)| after.errors[removal]);
         let own = reads.iter().filter(|(_, after)| after.pages[removal]);
         for (read, after) in own.clone() {
             nodes[*read].loses_its_file = true;
             nodes[*read].ignores_error_edges = after.ignores_error_edges;
         }
-        // Two removals could wait for each other, and so could a removal and the nodes of its loop.
+        // In a loop, the nodes after the removal also lead to it, but they are not on the way of the pages.
+        let up_to_it = edges.iter().filter(|edge| edge.0 != removal);
+        let on_the_way = Digraph::new(all.len(), up_to_it.map(|edge| (edge.0, edge.1)))
+            .reachable(own.clone().map(|(read, _)| *read));
+        // Two removals could wait for each other.
         let is_awaited = |at: &usize| {
-            let may_wait = !later[*at] && !removes(at);
+            let may_wait = on_the_way[*at] && !removes(at);
             own.clone()
                 .any(|(read, after)| read == at || (may_wait && after.pages[*at]))
         };
-        let awaited = before.into_iter().filter(is_awaited);
+        let awaited = graph.upstream(removal).into_iter().filter(is_awaited);
         nodes[removal].page_waits_for = awaited.map(|at| NodeIndex(at as u32)).collect();
     }
 }

@@ -235,3 +235,42 @@ graph:
     assert!(bench.grants.is_empty());
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
 }
+
+/// Like [`drop_folder`], but reads one file after the other.
+const LOOP: &str = "name: h
+graph:
+  nodes:
+    - {id: s, componentId: log, function: write}
+    - {id: a, componentId: table, function: read, connection: f, fields: {path: a.csv}, loop: {maxIterations: 9}}
+    - {id: store, componentId: w, function: f}
+    - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}
+    - {id: bad, componentId: file, function: move, connection: f, fields: {path: a.csv, to: {path: b.csv}}}
+  edges: [{source: s, target: a}, {source: a, target: store}, {source: store, target: remove}, {source: remove, target: a},
+          {source: a, target: bad, on: error}, {source: bad, target: a}]
+";
+
+impl Bench {
+    /// Starts a [`LOOP`], and reads the first page.
+    fn in_loop() -> (Self, ExecutionId) {
+        let mut bench = Self::with_worker(9);
+        let flow = bench.arm(LOOP);
+        bench.node_worker(2, 1, 9, &[]);
+        let id = bench.start(flow, json!(1));
+        let first = bench.take().task;
+        bench.served(first, page(&[1], r#"{"file": 77}"#));
+        (bench, id)
+    }
+}
+
+#[test]
+fn file_stays_in_a_loop_if_a_page_is_dead_on_its_way() {
+    let (mut bench, id) = Bench::in_loop();
+    let second = bench.take_of("a", &["a", "store"]);
+    bench.succeed(second, &[json!(2)]);
+    let late = bench.take_of("store", &["store", "store"]);
+    let early = bench.take().task;
+    bench.succeed(early, &[json!(1)]);
+    assert!(bench.grants.is_empty());
+    bench.fail(late, true);
+    assert_eq!(bench.state(id), ExecutionState::Failed);
+}
