@@ -39,8 +39,12 @@ pub(super) fn has_order(node: &PlanNode) -> bool {
 /// Adds a file to those that the steps after this one must not have removed.
 pub(super) fn add_unread_file(step: &mut StepRow, file: u64) {
     let outer = std::mem::replace(&mut step.unread_file, file);
-    if outer != 0 && step.outer_files.len() < OUTER_FILES_MAX {
+    if outer != 0 {
         step.outer_files.push(outer);
+    }
+    if step.outer_files.len() > OUTER_FILES_MAX {
+        // The first reads may be around the loop, and the last ones are in its present round.
+        step.outer_files.remove(OUTER_FILES_MAX / 2);
     }
 }
 
@@ -88,11 +92,22 @@ impl Execution {
             .filter(|_| !held.keeps_place)
     }
 
-    /// Returns whether a step of `held` would remove a file whose read has followed an error edge.
-    fn would_remove_unread(&self, list: u32, held: &PlanNode) -> bool {
-        let unread = &self.row.unread_lists;
-        let is_unread = unread.binary_search(&list).is_ok() || (list == 0 && !unread.is_empty());
+    /// Returns whether a step would remove a file whose read has followed an error edge.
+    fn would_remove_unread(&self, step: &StepRow) -> bool {
+        let (held, unread) = (self.node(step.node), &self.row.unread_lists);
+        let is_unread = match step.list {
+            0 => !unread.is_empty(),
+            list => unread.binary_search(&list).is_ok() && self.may_come_from_abandoned_file(step),
+        };
         is_unread && held.is_held_removal() && !held.takes_bad_files
+    }
+
+    /// One list has several files if a loop or other pages lead to their reads.
+    fn may_come_from_abandoned_file(&self, step: &StepRow) -> bool {
+        let files = &self.row.abandoned_files;
+        let are_all_known = (1..ABANDONED_FILES_MAX).contains(&files.len()) && !files.contains(&0);
+        let mut own = step.outer_files.iter().chain([&step.unread_file]);
+        !are_all_known || own.any(|file| files.contains(file))
     }
 
     /// Returns the files that a flow must not remove if this step calls it.
@@ -108,19 +123,31 @@ impl Execution {
     }
 
     /// Returns how many of the `held` steps of a list and node may go on now, and whether they must end without running.
-    fn due_pages(&self, (list, at): (u32, u32), held: usize) -> (usize, bool) {
+    fn due_pages(
+        &self,
+        (list, at): (u32, u32),
+        held: &VecDeque<(StepId, QueueRow)>,
+    ) -> (usize, bool) {
         let node = self.node(at);
         if self.earlier_page_at(list, node, false).is_some() {
             return (0, false);
         }
-        let stops = self.dead_page_at(list, node).is_some() || self.would_remove_unread(list, node);
+        let stops = self.dead_page_at(list, node).is_some();
         if stops || !node.is_held_removal() {
-            return (held, stops);
+            return (held.len(), stops);
+        }
+        let steps = held.iter().map_while(|(id, _)| self.steps.get(&id.step));
+        let skipped = steps
+            .take(PAGE_WAITS_AT_STEPS as usize)
+            .take_while(|step| self.would_remove_unread(step))
+            .count();
+        if skipped > 0 {
+            return (skipped, true);
         }
         // Each page removes the same file. At the same time, they would take it away from each other.
         let is_quiet = self
             .steps_of(list, false)
-            .any(|live| live == (at, held as u32));
+            .any(|live| live == (at, held.len() as u32));
         (usize::from(is_quiet), false)
     }
 }
@@ -153,7 +180,7 @@ impl Partition {
     pub(super) fn hold_or_stop_page(&mut self, id: StepId) {
         let (execution, step) = self.executions.step(id);
         let held = execution.node(step.node);
-        if execution.would_remove_unread(step.list, held) {
+        if execution.would_remove_unread(step) {
             let reason =
                 "the file was not removed here, because its read has followed an error edge"
                     .to_owned();
@@ -211,10 +238,13 @@ impl Partition {
             return;
         }
         let (file, list) = (unread_file(&step.place), step.list);
-        if file == 0 {
+        if step.place.is_empty() {
             return;
         }
-        self.change_step(id, |step| add_unread_file(step, only_movable(file)));
+        // 0 stands for a file that an older release has not named.
+        if file != 0 {
+            self.change_step(id, |step| add_unread_file(step, only_movable(file)));
+        }
         let files = &mut self.executions[id.execution].row.abandoned_files;
         if list != 0 && files.len() < ABANDONED_FILES_MAX {
             files.push(file);
@@ -252,7 +282,7 @@ impl Partition {
         let mut released = Vec::new();
         held.retain(|key, steps| {
             if released.len() < room {
-                let (due, stops) = execution.due_pages(*key, steps.len());
+                let (due, stops) = execution.due_pages(*key, steps);
                 let steps = steps.drain(..due.min(room - released.len()));
                 released.extend(steps.map(|(step, row)| (step, row, stops)));
             }

@@ -274,3 +274,20 @@ fn file_stays_in_a_loop_if_a_page_is_dead_on_its_way() {
     bench.fail(late, true);
     assert_eq!(bench.state(id), ExecutionState::Failed);
 }
+
+#[test]
+fn bad_file_keeps_no_later_file_of_its_loop() {
+    let (mut bench, _) = Bench::in_loop();
+    let second = bench.take_of("a", &["a", "store"]);
+    bench.fail(second, true);
+    for node in ["store", "bad"] {
+        let at = bench.grants.iter().position(|grant| &*grant.node == node);
+        let task = bench.grants.remove(at.expect(node)).task;
+        bench.succeed(task, &[json!(1)]);
+    }
+    // The removal for the first page of the bad file is skipped.
+    for node in ["a", "store", "remove"] {
+        let task = bench.take_of(node, &[node]);
+        bench.succeed(task, &[json!(1)]);
+    }
+}
