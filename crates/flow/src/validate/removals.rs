@@ -16,6 +16,8 @@ const IGNORED_EDGE: &str = "only its first page follows the error edges, because
 const HANDLED_PAGE: &str = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
                             leave that edge out, and let an alert tell you";
 
+const DETACHED_PAGE: &str = "it may remove the file although a request with its rows fails: remove `wait: false` from the nodes before it";
+
 /// `edges` has the source, the target and the position in the document of each edge.
 pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<Problem> {
     let (nodes, written) = (&doc.graph.nodes, &doc.graph.edges);
@@ -64,6 +66,13 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
                 && !removals.contains(&edge.0)
         });
         let incomplete = successes.reachable(handled.map(|edge| edge.0));
+        let is_detached = |at: &usize| {
+            let node = &nodes[*at];
+            node.component_id == Builtin::Http.component()
+                && node.fields.get("wait").is_some_and(|waits| *waits == false)
+        };
+        let unsent =
+            successes.reachable((0..nodes.len()).filter(|at| after.pages[*at] && is_detached(at)));
         // A message that certainly passes the read by, and does not wait for it at a join.
         let beside = along(&|edge| {
             let waits = edge.1 == read || (after.pages[edge.1] && nodes[edge.1].join == Join::All);
@@ -86,6 +95,8 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
             let is_beside = beside[at] && before.binary_search(&at).is_err();
             if incomplete[at] {
                 warnings.insert(at, HANDLED_PAGE.to_owned());
+            } else if unsent[at] {
+                warnings.insert(at, DETACHED_PAGE.to_owned());
             } else if is_beside && has_file(at) {
                 let name = quoted(&nodes[read].id);
                 let message = format!(
