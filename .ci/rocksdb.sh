@@ -70,6 +70,8 @@ name = "rocksdb-once"
 version = "0.0.0"
 edition = "2021"
 [workspace]
+[lints.cargo]
+unused_dependencies = "allow"
 [dependencies]
 rocksdb = { version = "=$version", default-features = false, features = ["bindgen-runtime", "lz4"] }
 [profile.release]
