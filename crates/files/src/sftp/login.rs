@@ -20,6 +20,10 @@ use crate::faults;
 const NO_RSA: &str =
     "RSA keys are not supported, because their library can leak them (RUSTSEC-2023-0071)";
 
+/// A session ends if the server has accepted no bytes for this time.
+#[cfg(target_os = "linux")]
+const STALLED_MS: u32 = 90_000;
+
 /// A session that has logged in.
 pub struct Ssh {
     handle: Handle<HostKey>,
@@ -46,6 +50,9 @@ impl Ssh {
             .connect(host, endpoint.url.port().unwrap_or(22))
             .await?;
         let socket = socket.into_std().map_err(faults::lost)?;
+        // The library sends no keep-alive while it cannot write, so the kernel must end an upload that stands still.
+        #[cfg(target_os = "linux")]
+        rustix::net::sockopt::set_tcp_user_timeout(&socket, STALLED_MS).map_err(faults::lost)?;
         let closing = Closing(socket.try_clone().map_err(faults::lost)?);
         let socket = tokio::net::TcpStream::from_std(socket).map_err(faults::lost)?;
 
