@@ -125,6 +125,7 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
         .map(|edge| (edge.source.index(), edge.target.index(), edge.on))
         .collect();
     let graph = Digraph::new(all.len(), edges.iter().map(|edge| (edge.0, edge.1)));
+    let ranks = graph.ranks();
     let reads: Vec<_> = reads_of_files(written)
         .map(|read| (read, AfterRead::of(read, written, &edges)))
         .collect();
@@ -139,9 +140,11 @@ fn order_removals(written: &[FlowNode], nodes: &mut [PlanNode], edges: &[PlanEdg
         let up_to_it = edges.iter().filter(|edge| edge.0 != removal);
         let on_the_way = Digraph::new(all.len(), up_to_it.map(|edge| (edge.0, edge.1)))
             .reachable(own.clone().map(|(read, _)| *read));
-        // Two removals could wait for each other.
+        let later = graph.reachable([removal]);
         let is_awaited = |at: &usize| {
-            let may_wait = on_the_way[*at] && !removes(at);
+            // Two removals in one loop would wait for each other, so only the second one waits.
+            let waits_too = removes(at) && later[*at] && ranks[*at] >= ranks[removal];
+            let may_wait = on_the_way[*at] && !waits_too;
             own.clone()
                 .any(|(read, after)| read == at || (may_wait && after.pages[*at]))
         };

@@ -291,3 +291,27 @@ fn bad_file_keeps_no_later_file_of_its_loop() {
         bench.succeed(task, &[json!(1)]);
     }
 }
+
+#[test]
+fn second_removal_waits_for_the_pages_at_the_first_one() {
+    let mut bench = Bench::with_worker(9);
+    let flow = bench.arm(
+        "name: h
+graph:
+  nodes:
+    - {id: a, componentId: table, function: read, connection: f, fields: {path: a.csv}}
+    - {id: mark, componentId: file, function: delete, connection: f, fields: {path: a.ready}}
+    - {id: remove, componentId: file, function: delete, connection: f, fields: {path: a.csv}}
+  edges: [{source: a, target: mark}, {source: mark, target: remove}]
+",
+    );
+    bench.node_worker(2, 1, 9, &[]);
+    let id = bench.start(flow, json!(1));
+    let first = bench.take().task;
+    bench.served(first, page(&[1], "two"));
+    for node in ["a", "mark", "mark", "remove", "remove"] {
+        let task = bench.take_of(node, &[node]);
+        bench.succeed(task, &[json!(1)]);
+    }
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
+}
