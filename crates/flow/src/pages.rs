@@ -23,12 +23,14 @@ pub(crate) fn has_pages(node: &FlowNode) -> bool {
     }
 }
 
+fn replaces_files(node: &FlowNode) -> bool {
+    writes_to(Builtin::File, node) && node.fields.get("overwrite") == Some(&Value::Bool(true))
+}
+
 /// Returns whether each step of the node replaces the same file.
 pub(crate) fn replaces_one_file(node: &FlowNode) -> bool {
     let path = node.fields.get("path").and_then(Value::as_str);
-    writes_to(Builtin::File, node)
-        && node.fields.get("overwrite") == Some(&Value::Bool(true))
-        && path.is_some_and(|path| !path.contains("{%"))
+    replaces_files(node) && path.is_some_and(|path| !path.contains("{%"))
 }
 
 /// Returns the nodes that read a table. Even an attachment may be a stored file, which another flow has fetched.
@@ -56,7 +58,7 @@ fn needs_order(node: &FlowNode) -> bool {
     gets_whole_page
         || node.concurrency == Some(1)
         || node.join == Join::All
-        || replaces_one_file(node)
+        || replaces_files(node)
         || (writes_to(Builtin::Sql, node) && node.fields.contains_key("key"))
         || (node.component_id == Builtin::Sql.component() && node.function == "execute")
 }

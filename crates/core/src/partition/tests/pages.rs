@@ -103,6 +103,7 @@ fn next_page_waits_until_the_page_before_is_written() {
     for c in [
         UPSERT,
         one_file,
+        &one_file.replace("path: a", "path: '{% name %}'"),
         "componentId: w, function: f, concurrency: 1",
     ] {
         let mut bench = Bench::with_worker(9);
