@@ -16,6 +16,7 @@ const IGNORED_EDGE: &str = "only its first page follows the error edges, because
 const HANDLED_PAGE: &str = "it removes the file also if a page has followed an error edge before, so rows may be lost: \
                             leave that edge out, and let an alert tell you";
 
+const PAST_JOIN: &str = "some pages reach it past a join, and may remove the file while others wait there: give it `join: all` too";
 const DETACHED_PAGE: &str = "it may remove the file although a request with its rows fails: remove `wait: false` from the nodes before it";
 
 /// `edges` has the source, the target and the position in the document of each edge.
@@ -73,6 +74,12 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
         };
         let unsent =
             successes.reachable((0..nodes.len()).filter(|at| after.pages[*at] && is_detached(at)));
+        // Messages that have arrived at a join are no steps, so a removal cannot wait for them.
+        let is_join = |at: &usize| nodes[*at].join == Join::All;
+        let joins = (0..nodes.len()).filter(|at| after.pages[*at] && is_join(at) && *at != read);
+        let joined = whole.reachable(joins);
+        let unjoined = along(&|edge| !is_join(&edge.1) && (edge.0 != read || is_success(edge)))
+            .reachable([read]);
         // A message that certainly passes the read by, and does not wait for it at a join.
         let beside = along(&|edge| {
             let waits = edge.1 == read || (after.pages[edge.1] && nodes[edge.1].join == Join::All);
@@ -95,6 +102,8 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
             let is_beside = beside[at] && before.binary_search(&at).is_err();
             if incomplete[at] {
                 warnings.insert(at, HANDLED_PAGE.to_owned());
+            } else if joined[at] && unjoined[at] {
+                warnings.insert(at, PAST_JOIN.to_owned());
             } else if unsent[at] {
                 warnings.insert(at, DETACHED_PAGE.to_owned());
             } else if is_beside && has_file(at) {
