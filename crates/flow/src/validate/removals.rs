@@ -41,18 +41,23 @@ pub(super) fn check(doc: &FlowDocument, edges: &[(usize, usize, usize)]) -> Vec<
     // A condition may well select the files of the calls that have succeeded.
     let is_certain = |edge: &(usize, usize, usize)| written[edge.2].config.condition.is_none();
     let certain = along(&|edge| is_success(edge) && is_certain(edge));
-    for edge in edges.iter().filter(|edge| is_certain(edge)) {
-        let Some((when, advice)) = risk_after_call(&nodes[edge.0], written[edge.2].on) else {
+    for (call, on) in (0..nodes.len()).flat_map(|at| [(at, On::Success), (at, On::Error)]) {
+        let Some((when, advice)) = risk_after_call(&nodes[call], on) else {
             continue;
         };
-        let (reached, name) = (certain.reachable([edge.1]), quoted(&nodes[edge.0].id));
+        let own = edges
+            .iter()
+            .filter(|edge| edge.0 == call && written[edge.2].on == on && is_certain(edge));
+        let reached = certain.reachable(own.map(|edge| edge.1));
         let deletes = |at: &&usize| reached[**at] && nodes[**at].function == "delete";
         for at in removals.iter().filter(deletes) {
-            let message = format!(
-                "it deletes the file also if the flow that {name} calls {when}, so unread rows may be lost: {advice}, \
-                 or delete the file in that flow"
-            );
-            warnings.insert(*at, message);
+            warnings.entry(*at).or_insert_with(|| {
+                let name = quoted(&nodes[call].id);
+                format!(
+                    "it deletes the file also if the flow that {name} calls {when}, so unread rows may be lost: {advice}, \
+                     or delete the file in that flow"
+                )
+            });
         }
     }
     for read in reads_of_files(nodes) {
