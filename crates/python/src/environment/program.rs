@@ -125,7 +125,8 @@ async fn read(stream: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
 }
 
 /// Leaves only the scheme and the host of each address in the output of uv or npm. That of a registry can have a secret in
-/// every other part, and these programs hide only a well-formed password.
+/// every other part, and these programs hide only a well-formed password. Also removes the registry's own text, which npm
+/// puts after the address: it may repeat the credentials.
 #[must_use]
 pub fn hide_addresses(text: &str) -> String {
     let hide = |word: &str| {
@@ -143,9 +144,17 @@ pub fn hide_addresses(text: &str) -> String {
             .unwrap_or_default();
         format!("{scheme}://{host}/…{}", &rest[address.len()..])
     };
-    text.split_inclusive(char::is_whitespace)
-        .map(hide)
-        .collect()
+    let hide_line = |line: &str| {
+        let hidden: String = line
+            .split_inclusive(char::is_whitespace)
+            .map(hide)
+            .collect();
+        match hidden.split_once("/… - ") {
+            Some((request, _)) => format!("{request}/…\n"),
+            None => hidden,
+        }
+    };
+    text.split_inclusive('\n').map(hide_line).collect()
 }
 
 /// Joins the lines of an error of uv or npm: `Failed to download httpx: Hash mismatch …`.
@@ -187,6 +196,15 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", script]);
         Confined::without_sandbox(command)
+    }
+
+    #[test]
+    fn text_of_a_registry_is_left_out() {
+        let said = "npm error 401 Unauthorized - GET https://npm.example/a - bad Basic SECRET\nnpm error again";
+        assert_eq!(
+            reason(said),
+            "401 Unauthorized - GET https://npm.example/… again"
+        );
     }
 
     #[tokio::test]
