@@ -111,7 +111,12 @@ impl Uv {
         fs::create_dir_all(&self.environments).map_err(cannot)?;
         let folder = tempfile::tempdir_in(&self.environments).map_err(cannot)?;
         let copy = folder.path().join(file.file_name().unwrap_or_default());
-        fs::copy(file, &copy).map_err(cannot)?;
+        let source = fs::read(file).map_err(cannot)?;
+        // After a byte order mark, uv does not find the block with the dependencies.
+        let source = source
+            .strip_prefix("\u{feff}".as_bytes())
+            .unwrap_or(&source);
+        fs::write(&copy, source).map_err(cannot)?;
         let old = fs::read_to_string(lock_of(file)).ok();
         if let Some(old) = &old {
             fs::write(lock_of(&copy), old).map_err(cannot)?;
