@@ -172,6 +172,13 @@ impl Filter {
             states.extend(state);
         }
         let is_unconfirmed = request.error_code == UNCONFIRMED;
+        let wants_running = states.is_empty() || states.contains(&ExecutionState::Running);
+        if is_unconfirmed && !(wants_running && request.failed_node.is_empty()) {
+            let reason = format!(
+                "executions with {UNCONFIRMED} still run, and have no failed node: leave out the state and the node"
+            );
+            return Err(invalid("error_code", reason));
+        }
         if (request.waiting || is_unconfirmed) && states.is_empty() {
             // The index has the states, so the rows of all other executions stay unread.
             states.push(ExecutionState::Running);

@@ -367,4 +367,9 @@ fn code_of_an_unconfirmed_request_finds_running_executions() {
         ..request()
     };
     assert_eq!(all(&[partition.seen_by(TENANT, "ada")], &request).0, [2]);
+    let at_node = ListExecutionsRequest {
+        failed_node: "ask".into(),
+        ..request
+    };
+    assert!(Filter::check(&at_node, PartitionId(1)).is_err());
 }
