@@ -9,6 +9,7 @@ mod check;
 mod code;
 pub mod commands;
 mod folder;
+mod freezes;
 mod join;
 mod line;
 mod rotated;

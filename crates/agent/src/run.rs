@@ -156,6 +156,7 @@ pub(crate) async fn run_once(
     tokio::select! {
         ended = agent.connect_again_and_again() => return ended,
         never = upgrades.run(&machine) => match never {},
+        never = machine.freezes.watch() => match never {},
         () = give_up => {}
     }
     let lost = agent.tasks.holds().len();

@@ -31,6 +31,7 @@ use tonic::{Status, transport::Channel};
 use crate::{
     RELEASE,
     code::Code,
+    freezes::Freezes,
     line::{call_within, signed},
     rotated::Rotated,
 };
@@ -43,6 +44,7 @@ pub(crate) struct Machine {
     attempts: Attempts,
     clients: Clients,
     rotated: Rotated,
+    pub freezes: Freezes,
     allow: Vec<Network>,
     /// The folders that connections with `file:///` may use.
     pub folders: Arc<[PathBuf]>,
@@ -77,6 +79,7 @@ impl Machine {
             folders: Arc::default(),
             code: OnceLock::new(),
             rotated: Rotated::default(),
+            freezes: Freezes::new(),
             line: watch::Sender::new(None),
             finishing: CancellationToken::new(),
             shutdown: CancellationToken::new(),
@@ -102,6 +105,12 @@ impl Machine {
         }
         let connection = sent.connection.unwrap_or_default();
         let name = connection.name.clone();
+        // The key of an earlier attempt has aged while the task was waiting for this process.
+        let frozen_us = i64::try_from(self.freezes.recent().as_micros()).unwrap_or(i64::MAX);
+        let unsettled_since_us = match sent.unsettled_since_us {
+            0 => 0,
+            since => since.saturating_sub(frozen_us).max(1),
+        };
         let mut step = ServedStep {
             id,
             task: sent.task.unwrap_or_default(),
@@ -112,7 +121,7 @@ impl Machine {
                 place: sent.place,
                 is_joined: sent.is_joined,
                 protection: sent.protection,
-                unsettled_since_us: sent.unsettled_since_us,
+                unsettled_since_us,
                 key_seed: sent.key_seed,
                 unread_files: sent.unread_files,
                 // A machine serves one tenant, and need not know its number.

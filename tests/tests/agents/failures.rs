@@ -457,3 +457,37 @@ async fn running_machine_follows_corrected_endpoints() -> Result<()> {
     std::fs::write(machine.file("agent.toml"), endpoints)?;
     site.all_succeed(&site.order(0..1).await?).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_that_has_waited_for_a_frozen_machine_is_not_sent_with_a_forgotten_key() -> Result<()>
+{
+    let api = Api::start(|_, _| Reaction::status(500, json!("broken"))).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let connection = json!({ "agent": "warehouse", "baseUrl": api.url, "idempotencyHeader": "key", "idempotencyTime": "8s" });
+    site.apply(json!({ "name": "erp", "connection": connection }))
+        .await?;
+    let flow = site::FLOW.replace(
+        "timeout: 5m",
+        "retry: {maxAttempts: 9, initialDelay: 3s, multiplier: 1}",
+    );
+    site.client.apply_and_start(&flow).await?;
+    let machine = site
+        .join("warehouse", "server-1", &site.cluster.node(1).grpc)
+        .await?;
+    let id = site.order(0..1).await?.remove(0);
+    until("the step waits for its retry", async || {
+        site.step(&id).await.ok()?.due_at
+    })
+    .await?;
+    machine.signal(Signal::STOP)?;
+    // The length of the freeze is the input of this test.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let sent = orders(&api);
+    machine.signal(Signal::CONT)?;
+    let message = site.fails(&id, UNKNOWN).await?;
+    ensure!(
+        message.contains("forgotten") && orders(&api) == sent,
+        "{message}"
+    );
+    Ok(())
+}
